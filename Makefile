@@ -20,7 +20,7 @@
 #   screenshots      Regenerate the pictures in docs/images from the demo. It needs Chromium and fonts-inter.
 #   system-packages  As root on Debian, install the programs that some tests need, such as Chromium and RabbitMQ.
 #   rabbitmq4        Install RabbitMQ 4 from conda-forge with micromamba. Its tests are skipped without it.
-#   kafka            Fetch Kafka and Spring with Maven. It needs JDK 17 or later. Their tests are skipped without it.
+#   kafka            Fetch Kafka and Spring with Maven. It needs JDK 25 and Maven 3.10. Their tests are skipped without it.
 .DEFAULT_GOAL := run
 .PHONY: run install test test-all test-celery test-machines celery-oldest lint bench soak recovery clean system-packages rabbitmq4
 .PHONY: kafka test-kafka java screenshots dist retest retest-stop coverage ci-tools test-mutations
@@ -32,7 +32,7 @@ unexport PYTHONDONTWRITEBYTECODE
 export DEADLETTERS_DEMO ?= $(if $(DATABASE_URL)$(DATABASE_URL_FILE)$(CELERY_BROKER_URL)$(CELERY_BROKER_URL_FILE),off,on)
 export DEADLETTERS_THIRD_PARTY_SERVERS ?= on
 
-PYTHONS = python3 python3.14 python3.13 python3.12 python3.11
+PYTHONS = python3 python3.15
 PY = .venv/bin/python
 SERVICES = $(PY) -m deadletters.standalone services --
 PYTEST = $(SERVICES) $(PY) -m pytest -n 2 --dist worksteal
@@ -102,16 +102,11 @@ ci-tools: .venv-tools/bin/actionlint
 .venv-tools/bin/actionlint:
 	$(call conda_forge,.venv-tools,actionlint docker-compose shellcheck)
 
-.venv-python/bin/python%:
-	$(call conda_forge,.venv-python,python=$*)
-
 kafka: java .venv-kafka/apache/.installed .venv-kafka/spring/.installed
 
 java:
 	@for program in java javac mvn; do \
-	  command -v $$program >/dev/null || { \
-	    echo "$$program is missing. The Kafka tests need JDK 17 or later, and Maven." >&2; \
-	    echo "On Debian, install them with: sudo apt-get install default-jdk-headless maven" >&2; exit 1; }; \
+	  command -v $$program >/dev/null || { echo "$$program is missing. The Kafka tests need JDK 25 and Maven 3.10." >&2; exit 1; }; \
 	done
 
 .venv-kafka/%/.installed: tests/contrib/kafka/java/%/pom.xml | java

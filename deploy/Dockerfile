@@ -1,5 +1,5 @@
 # The stand-alone product. Build it from the repository root: docker build -f deploy/Dockerfile -t deadletters .
-FROM python:3.13-slim AS build
+FROM python:3.15-slim AS build
 WORKDIR /src
 COPY requirements-run.lock .
 RUN python -m venv /opt/venv && /opt/venv/bin/pip install --no-cache-dir --require-hashes -r requirements-run.lock
@@ -9,7 +9,7 @@ RUN if [ -n "$EXTRA_PACKAGES" ]; then /opt/venv/bin/pip install --no-cache-dir $
 COPY . .
 RUN /opt/venv/bin/pip install --no-cache-dir --no-deps --no-build-isolation --no-index .
 
-FROM python:3.13-slim
+FROM python:3.15-slim
 RUN useradd --uid 10001 --create-home --home-dir /var/lib/deadletters deadletters
 COPY --from=build /opt/venv /opt/venv
 ENV PATH=/opt/venv/bin:$PATH

@@ -386,7 +386,7 @@ def _check_masking(keys: Any, exempt_keys: Any, patterns: object) -> None:
         raise InvalidSetting("MASK_EXEMPT_KEYS", exempt_keys, "a list of field names that are not in MASK_KEYS")
     try:  # Searching the empty string compiles each pattern, and also reveals a pattern that would match any text.
         is_valid = isinstance(patterns, list | tuple) and not any(re.search(pattern, "") for pattern in patterns)
-    except (re.error, TypeError):
+    except re.error, TypeError:
         is_valid = False
     if not is_valid:
         raise InvalidSetting("MASK_PATTERNS", patterns, "a list of regular expressions that do not match empty text")

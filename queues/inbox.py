@@ -7,11 +7,10 @@ from datetime import timedelta
 from difflib import get_close_matches
 from functools import partial
 from typing import Any, TypedDict, Unpack
-from uuid import UUID
+from uuid import UUID, uuid7
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
-from uuid_utils.compat import uuid7
 
 from deadletters.common.request_ids import is_request_id
 from deadletters.common.text import is_storable_text
@@ -22,7 +21,6 @@ from queues.core.messages import (
     MAX_HEADERS,
     MessageType,
     NewMessage,
-    Payload,
     as_uuid,
     get_type_name,
     stream_uuid,
@@ -64,7 +62,7 @@ class SendOptions(TypedDict, total=False):
     max_delays: int | None
 
 
-def send(
+def send[Payload](
     message_type: MessageType[Payload] | str,
     payload: Payload,
     *,
@@ -120,7 +118,9 @@ def send(
     return send_many([message])[0]
 
 
-async def asend(message_type: MessageType[Payload] | str, payload: Payload, **options: Unpack[SendOptions]) -> Receipt:
+async def asend[Payload](
+    message_type: MessageType[Payload] | str, payload: Payload, **options: Unpack[SendOptions]
+) -> Receipt:
     """Queue a message in the inbox from async code. The arguments, result and errors are those of `send`.
 
     Inside an atomic handler, the message is stored in the handler's transaction.

@@ -22,7 +22,7 @@ from queues.core.exceptions import (
     PublishUnconfirmed,
     Unpublishable,
 )
-from queues.core.messages import MAX_NAME_LENGTH, MessageType, NewMessage, Payload
+from queues.core.messages import MAX_NAME_LENGTH, MessageType, NewMessage
 from queues.core.outcomes import Terminal
 from queues.core.sources import OUTBOX
 from queues.inbox import Receipt, SendOptions, build_row
@@ -32,7 +32,7 @@ from queues.transports.routes import get_transport
 from queues.workers import circuits, wakeups
 
 
-def publish(
+def publish[Payload](
     message_type: MessageType[Payload] | str,
     payload: Payload,
     *,
@@ -90,7 +90,7 @@ def publish(
     return Receipt(message_id=row.message_id, is_new=is_new)
 
 
-async def apublish(
+async def apublish[Payload](
     message_type: MessageType[Payload] | str, payload: Payload, *, destination: str, **options: Unpack[SendOptions]
 ) -> Receipt:
     """Queue a message in the outbox from async code. The arguments, result and errors are those of `publish`.
@@ -111,7 +111,7 @@ def is_atomic(destination: str | None) -> bool:
     """
     try:
         return get_transport(destination).atomic
-    except (NoRoute, NotReady):
+    except NoRoute, NotReady:
         return False
 
 

@@ -13,11 +13,10 @@ from contextlib import closing
 from dataclasses import replace
 from datetime import timedelta
 from random import random
-from uuid import uuid5
+from uuid import uuid5, uuid7
 
 from django.db import DataError, IntegrityError, InterfaceError, OperationalError, connection, transaction
 from psycopg.errors import ReadOnlySqlTransaction
-from uuid_utils.compat import uuid7
 
 from deadletters.common.failures.failure import Failure
 from deadletters.common.text import excerpt

@@ -19,7 +19,7 @@ from datetime import timedelta
 from functools import partial, update_wrapper
 from importlib import import_module
 from traceback import format_exception
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from django.apps import apps
 from django.conf import settings
@@ -44,8 +44,6 @@ from queues.logs import get_logger
 
 log = get_logger(__name__)
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
 DEFAULT_OPTIONS = {"max_attempts": 1, "atomic": False, "time_limit": None, "concurrency": 1}
 """The defaults for the options of a task's handler.
@@ -100,7 +98,7 @@ class QueuesBackend(BaseTaskBackend):
         super().validate_task(task)
         register(task)
 
-    def enqueue(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
+    def enqueue[**P, R](self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
         """Store a call of the task in the inbox. The result's `id` is the ID of the message."""
         self.validate_task(task)
         now = timezone.now()
@@ -313,7 +311,9 @@ def _build_handler(message_type: str, function: Any, *, time_limit: Any, atomic:
     return Handler(type=message_type, function=function, time_limit=limit, atomic=atomic, **options)
 
 
-def _build_result(task: Task[P, R], result_id: str, args: Any, kwargs: Any, *, enqueued_at: Any) -> TaskResult[P, R]:
+def _build_result[**P, R](
+    task: Task[P, R], result_id: str, args: Any, kwargs: Any, *, enqueued_at: Any
+) -> TaskResult[P, R]:
     return TaskResult(
         task=task,
         id=result_id,

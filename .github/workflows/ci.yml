@@ -46,14 +46,14 @@ jobs:
     timeout-minutes: 120
     container:
       # The tests install Debian's packages. They also leave orphans to reap, and create network namespaces.
-      image: debian:12
+      image: python:3.15-slim-bookworm
       options: --init --privileged
     steps:
-      - name: Install Python, PostgreSQL and Git
+      - name: Install PostgreSQL and Git
         run: |
           apt-get update -qq
           apt-get install -y -qq --no-install-recommends \
-            bzip2 ca-certificates git make postgresql procps python3-venv
+            bzip2 ca-certificates git make postgresql procps
           git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/checkout@v5
         with:
@@ -63,9 +63,18 @@ jobs:
         with:
           init-shell: none
           micromamba-binary-path: /usr/local/bin/micromamba
-      - name: Install Java and Maven
+      - uses: actions/setup-java@v5
         if: matrix.step == 'kafka'
-        run: apt-get install -y -qq --no-install-recommends default-jdk-headless maven
+        with:
+          distribution: temurin
+          java-version: 25
+      - name: Install Maven
+        if: matrix.step == 'kafka'
+        shell: bash
+        run: |
+          apt-get install -y -qq --no-install-recommends curl
+          curl -fsS https://repo.maven.apache.org/maven2/org/apache/maven/apache-maven/3.10.3/apache-maven-3.10.3-bin.tar.gz | tar -xzC /opt
+          echo /opt/apache-maven-3.10.3/bin >>"$GITHUB_PATH"
       - name: Run the step
         run: .ci/run ${{ env.GATE_OPTION }} ${{ matrix.step }}
 
@@ -82,8 +91,11 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       - name: Check the locked packages for known vulnerabilities
-        run: pipx run pip-audit==2.10.1 --strict --require-hashes --disable-pip --requirement ${{ matrix.lock }}
+        run: pipx run --python python3.15 pip-audit==2.10.1 --strict --require-hashes --disable-pip --requirement ${{ matrix.lock }}
 
   # This is the check for a branch protection rule. It always runs, because GitHub counts a skipped job as passed.
   gate:

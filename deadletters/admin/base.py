@@ -250,7 +250,7 @@ class TriageAdmin(ReadOnlyAdmin):
             # (see `get_form()`), and is shown with the user's input.
             request.triage_error = error  # type: ignore[attr-defined]
             return super().changeform_view(request, *args, **kwargs)
-        except (StaleChange, self.model.DoesNotExist):
+        except StaleChange, self.model.DoesNotExist:
             message = "This record has changed since you opened it. Nothing was saved. Review the current values."
             self.message_user(request, message, messages.ERROR)
             return HttpResponseRedirect(request.get_full_path())

@@ -45,6 +45,6 @@ def _run_git(*arguments: str) -> str | None:
     command = ["git", f"--git-dir={ROOT / '.git'}", f"--work-tree={ROOT}", "--no-optional-locks", *arguments]
     try:
         result = subprocess.run(command, capture_output=True, check=True, timeout=30)
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return None
     return result.stdout.decode(errors="replace").strip()

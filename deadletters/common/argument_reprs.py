@@ -69,7 +69,7 @@ def list_shown_arguments(header: Any, values: Any) -> list[int | str]:
         return []
     try:
         texts = _split_repr(ast.parse(header, mode="eval").body, values)
-    except (SyntaxError, ValueError, RecursionError, MemoryError):
+    except SyntaxError, ValueError, RecursionError, MemoryError:
         return []
     return [key for key, text in texts.items() if _Reader(text).find(values[key], level=1)]
 

@@ -16,7 +16,7 @@ It can have these sections, in this order, each starting with ";;":
 
 import inspect
 import re
-import sys
+from annotationlib import Format
 from collections.abc import Callable, Mapping
 from functools import lru_cache
 from itertools import chain, islice, repeat
@@ -58,13 +58,9 @@ class Argument(NamedTuple):
 
 def read_signature(function: Callable[..., Any]) -> inspect.Signature | None:
     """Return a function's signature, or None if it is unknown."""
-    options: dict[str, Any] = {}
-    if sys.version_info >= (3, 14):  # An annotation can name a class that only a type checker imports.
-        from annotationlib import Format
-
-        options["annotation_format"] = Format.FORWARDREF
     try:
-        return inspect.signature(function, **options)
+        # An annotation can name a class that only a type checker imports.
+        return inspect.signature(function, annotation_format=Format.FORWARDREF)
     except Exception:  # A callable object can run any code here.
         return None
 

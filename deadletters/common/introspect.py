@@ -3,9 +3,8 @@
 A failure must be recorded even if its exception has broken properties or a broken metaclass.
 """
 
-from typing import Any, TypeGuard, TypeVar
+from typing import Any, TypeGuard
 
-T = TypeVar("T")
 _NAME_DESCRIPTOR = type.__dict__["__name__"]
 
 
@@ -17,7 +16,7 @@ def safe_getattr(obj: object, name: str) -> Any:
         return None
 
 
-def safe_isinstance(value: object, cls: type[T]) -> TypeGuard[T]:
+def safe_isinstance[T](value: object, cls: type[T]) -> TypeGuard[T]:
     """Like `isinstance`, but without reading `value.__class__`, which can be a property that raises."""
     return issubclass(type(value), cls)
 

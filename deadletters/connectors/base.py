@@ -442,7 +442,7 @@ class Connector:
         """
         return SourceKind.BROKER if self.polls else SourceKind.REPORTER
 
-    def fetch(self, cursor: Any) -> Generator[Batch, None, None]:
+    def fetch(self, cursor: Any) -> Generator[Batch]:
         """Yield batches of failed messages, and return when there are no more. Do not wait for new ones.
 
         The caller can close the generator after any batch. Unacknowledged messages must then stay in the source.
@@ -455,7 +455,7 @@ class Connector:
         """
         raise NotImplementedError
 
-    def peek(self, cursor: Any, count: int) -> Generator[Batch, None, None]:  # noqa: ARG002
+    def peek(self, cursor: Any, count: int) -> Generator[Batch]:  # noqa: ARG002
         """Yield batches as `fetch` does, but for a dry run.
 
         The caller needs only `count` messages, and acknowledges none of them.

@@ -17,9 +17,7 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 from typing import Any, NamedTuple
-from uuid import UUID
-
-from uuid_utils.compat import uuid7
+from uuid import UUID, uuid7
 
 from deadletters.base import wakeups
 from deadletters.common.failures.reasons import SourceReason

@@ -156,7 +156,7 @@ def validate_expression(expression: str) -> None:
         compiled.search({})  # Function calls are checked only when they are evaluated.
     except (UnknownFunctionError, ArityError) as error:
         raise ValidationError(message, code="invalid", params={"problem": error}) from None
-    except (JMESPathError, TypeError, ValueError, ArithmeticError):
+    except JMESPathError, TypeError, ValueError, ArithmeticError:
         pass  # The expression fails for the empty test input, but may work with a real message.
 
 

@@ -178,7 +178,7 @@ def list_logged_errors(source: str | None = None) -> list[LoggedErrors]:
             # `merge` keeps a pattern's first value, which is that of the newest worker.
             option=logged_errors.merge(*({pattern: value} for pattern, value in row.pairs)),
             has_more_patterns=row.has_more_patterns,
-            counts=list(map(LoggingTask, row.tasks, row.totals, row.times)) if row.tasks else [],
+            counts=list(map(LoggingTask, row.tasks, row.totals, row.times, strict=False)) if row.tasks else [],
         )
         for row in fetch_all(_SOURCES_SQL, params)
     ]

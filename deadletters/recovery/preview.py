@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any
 from uuid import UUID
 
 from django.utils.translation import gettext as _
@@ -27,8 +27,6 @@ from deadletters.recovery.queries.preview import AgeSummary, ErrorCount, Identic
 from deadletters.recovery.queries.risks import Affected
 from queues.core.sources import PERSPECTIVES
 from queues.store.controls import database_now
-
-T = TypeVar("T")
 
 MAX_BREAKDOWN_ROWS = 8
 SECTION_TIMEOUT_SECONDS = 3
@@ -236,7 +234,7 @@ def count_identical_calls(run: RecoveryRun) -> IdenticalCalls | None:
     return _load(queries.count_identical_calls, run.pk)
 
 
-def _load(query: Callable[..., T], *args: Any) -> T | None:
+def _load[T](query: Callable[..., T], *args: Any) -> T | None:
     """Return `query(*args)`, or None if the query fails or times out."""
     return load_section(f"preview: {query.__name__}", lambda: query(*args), seconds=SECTION_TIMEOUT_SECONDS).value
 

@@ -11,7 +11,7 @@ entry with `reason`, all in one transaction. It raises `PermissionDenied`, `Reco
 from dataclasses import replace
 from datetime import datetime
 from typing import Any
-from uuid import UUID
+from uuid import UUID, uuid7
 
 from django.core.exceptions import ValidationError
 from django.db import IntegrityError, transaction
@@ -19,7 +19,6 @@ from django.db.models import Q
 from django.db.models.functions import Now
 from django.utils import timezone, translation
 from django.utils.translation import gettext as _
-from uuid_utils.compat import uuid7
 
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize, authorize_ignoring_limits, authorize_selection

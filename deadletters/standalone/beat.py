@@ -35,7 +35,7 @@ class Scheduler(DatabaseScheduler):  # type: ignore[misc]  # beat is untyped
         """
         try:
             self.entries: dict[str, Any] = super().all_as_schedule()
-        except (InterfaceError, OperationalError):
+        except InterfaceError, OperationalError:
             if not hasattr(self, "entries"):
                 raise
         return self.entries

@@ -27,7 +27,7 @@ from contextlib import closing, suppress
 from hashlib import sha256
 from http import HTTPStatus
 from io import BytesIO
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import unquote_to_bytes
 from wsgiref.types import WSGIApplication, WSGIEnvironment
 
@@ -41,7 +41,6 @@ from deadletters.contrib.api.responses import RETRY_AFTER_SECONDS, error_respons
 from deadletters.contrib.api.uploads.batches import can_wait
 from deadletters.standalone.fair_queue import FairQueue, Overloaded
 
-T = TypeVar("T")
 Message = dict[str, Any]
 Receive = Callable[[], Awaitable[Message]]
 Send = Callable[[Message], Awaitable[None]]
@@ -98,7 +97,7 @@ class Threads:
             async with asyncio.timeout_at(min(self.busy_since, queued_at) + YIELD_SECONDS):
                 await self.all_free.wait()
 
-    async def run(self, function: Callable[[], T], key: Hashable = None, *, yields_to: "Threads | None" = None) -> T:
+    async def run[T](self, function: Callable[[], T], key: Hashable = None, *, yields_to: "Threads | None" = None) -> T:
         """Wait for a free thread, run `function` in it and return the result.
 
         Args:
@@ -436,7 +435,7 @@ def _build_environ(scope: Message) -> WSGIEnvironment:
     return environ
 
 
-def _run(application: WSGIApplication, environ: WSGIEnvironment, start: Message) -> Generator[Message, None, None]:
+def _run(application: WSGIApplication, environ: WSGIEnvironment, start: Message) -> Generator[Message]:
     """Call the WSGI application, and yield the response body as ASGI messages of about `RESPONSE_PART_BYTES` each.
 
     `start` is the ASGI message that begins the response. The status and headers are written into it before the first

@@ -90,7 +90,7 @@ def find_ids(rule: SubjectRule, document: Mapping[str, Any]) -> list[str]:
     """Return the distinct IDs that a rule finds in a document, including those that must not be shown."""
     try:
         result = jmespath.search(rule.expression, document, _OPTIONS)
-    except (TypeError, ValueError, ArithmeticError):  # Such as length() of a missing field. A retry would not help.
+    except TypeError, ValueError, ArithmeticError:  # Such as length() of a missing field. A retry would not help.
         return []
     values = result if isinstance(result, list) else [result]
     return list(dict.fromkeys(shorten_id(str(value)) for value in values if is_id(value)))
@@ -152,7 +152,7 @@ def _restore_masked(value: Any) -> Any:
 def _parse_number(number: RawJSON) -> int | Decimal | None:
     try:
         return int(number.text) if number.text.lstrip("-").isdigit() else _DECIMALS.create_decimal(number.text)
-    except (ValueError, ArithmeticError):
+    except ValueError, ArithmeticError:
         return None
 
 

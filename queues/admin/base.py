@@ -301,5 +301,5 @@ def _parse_term(field: Any, term: str) -> object:
     """Convert a search term to the field's type, or return None if the term is not a valid value."""
     try:
         return field.to_python(term)
-    except (ValidationError, ValueError):
+    except ValidationError, ValueError:
         return None

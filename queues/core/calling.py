@@ -76,7 +76,7 @@ def get_headers(message: Message | DeadLetter) -> Mapping[str, object]:
     """Return the headers of a message or a dead letter, or an empty mapping if they cannot be read."""
     try:
         headers = message.headers
-    except (DeadLetterPurged, PayloadUnreadable):
+    except DeadLetterPurged, PayloadUnreadable:
         return {}
     return headers if isinstance(headers, Mapping) else {}  # A row inserted with SQL can have any JSON value.
 

@@ -11,7 +11,7 @@ import json
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
-from typing import Any, Generic, TypeVar, get_args
+from typing import Any, get_args
 
 from pydantic import BaseModel, TypeAdapter, ValidationError
 from pydantic_core import PydanticSerializationError, core_schema
@@ -19,7 +19,6 @@ from pydantic_core import PydanticSerializationError, core_schema
 from deadletters.common.text import excerpt
 from queues.core.exceptions import InvalidDeclaration, InvalidMessage, PayloadMismatch
 
-T = TypeVar("T")
 Schema = Mapping[str, Any]
 
 MAX_PROBLEMS = 10
@@ -29,7 +28,7 @@ _ERROR_KINDS = frozenset(get_args(core_schema.ErrorType))
 _SCALARS = (str, int, float, type(None))
 
 
-class Adapter(Generic[T]):
+class Adapter[T]:
     """Dumps and loads the payloads of one class.
 
     Raises:
@@ -79,7 +78,7 @@ class Adapter(Generic[T]):
         """Convert a result of `decode_payload`. Raises `PayloadMismatch`, or what a validator raises by mistake."""
         try:
             text = json.dumps(value)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             text = None
         if text is not None:
             return self.load_json(text)

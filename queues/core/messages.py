@@ -11,7 +11,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from uuid import UUID, uuid5
 
 from deadletters.common.text import excerpt, is_storable_text, safe_str
@@ -27,13 +27,6 @@ from queues.core.payloads import (
     parse_members,
 )
 
-if TYPE_CHECKING:  # With the default, a bare `Message` is a complete annotation. `typing` has it from Python 3.13.
-    import typing_extensions
-
-    Payload = typing_extensions.TypeVar("Payload", default=Any)
-else:
-    Payload = TypeVar("Payload")
-
 STREAM_NAMESPACE = UUID("0f0ee6ee-7d5c-5c8a-9d2a-6a1b8e3a52d4")
 """The `uuid5` namespace for deriving stream IDs from names, and message IDs from a CloudEvent's source and id."""
 
@@ -48,7 +41,7 @@ NATIVE_KEYS = {"type", "payload", "id", "headers", "stream", "delay_seconds", "m
 CLOUD_EVENT_KEYS = {"specversion", "type", "id", "source", "data", "data_base64", "partitionkey"}
 
 
-class MessageType(Generic[Payload]):
+class MessageType[Payload = Any]:
     """Declares the class of a message type's payload, for its senders and its handler. Needs the extra `pydantic`.
 
     Args:
@@ -118,7 +111,7 @@ class MessageMeta(NamedTuple):
     is_replay: bool = False
 
 
-class Message(NamedTuple, Generic[Payload]):
+class Message[Payload = Any](NamedTuple):
     """The argument passed to a handler.
 
     Attributes:

@@ -21,7 +21,7 @@ from uuid import UUID
 from queues.core.backoff import parse_handler_delays
 from queues.core.exceptions import HandlerConflict, InvalidDeclaration, InvalidSetting
 from queues.core.hooks import MAX_HOOKED_TYPE_LENGTH, DeadLetter, get_hook_type
-from queues.core.messages import MAX_NAME_LENGTH, Message, MessageType, Payload, get_type_name
+from queues.core.messages import MAX_NAME_LENGTH, Message, MessageType, get_type_name
 from queues.core.outcomes import RetryLimits
 from queues.core.wrappers import check_function
 
@@ -41,7 +41,6 @@ class Unset(Enum):
 UNSET = Unset.UNSET
 Limit = int | None | Unset
 HandlerFunction = TypeVar("HandlerFunction", bound=Callable[[Message], object])
-Returned = TypeVar("Returned")
 HookFunction = TypeVar("HookFunction", bound=Callable[[DeadLetter], object])
 
 
@@ -422,7 +421,7 @@ class HandlerOptions(TypedDict, total=False):
 @overload
 def handles(message_type: str, **options: Unpack[HandlerOptions]) -> Callable[[HandlerFunction], HandlerFunction]: ...
 @overload
-def handles(
+def handles[Payload, Returned](
     message_type: MessageType[Payload], **options: Unpack[HandlerOptions]
 ) -> Callable[[Callable[[Message[Payload]], Returned]], Callable[[Message[Payload]], Returned]]: ...
 def handles(
@@ -700,7 +699,7 @@ def _to_timedelta(seconds: float | None) -> timedelta | None:
         return None
     try:
         return timedelta(seconds=seconds)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         raise InvalidSetting("time_limit", seconds, "a number of seconds") from None
 
 

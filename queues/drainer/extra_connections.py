@@ -8,16 +8,13 @@ would affect every later message that uses it.
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 from weakref import WeakValueDictionary
 
 import psycopg
 from django.db import Error, connections
 from django.db.backends.signals import connection_created
 from django.dispatch import receiver
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _opened: WeakValueDictionary[int, Any] = WeakValueDictionary()
 """The connections that Django has opened in any thread. Unlike a `WeakSet`, this can be listed without a lock."""
@@ -68,7 +65,7 @@ def is_in_transaction(connection: Any) -> bool:
 class ClosingExecutor(ThreadPoolExecutor):
     """An executor that closes a thread's connections after each function, because the thread may stay idle for long."""
 
-    def submit(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         def call() -> T:
             try:
                 return function(*args, **kwargs)

@@ -9,14 +9,12 @@ import threading
 import time
 from collections.abc import Callable
 from traceback import format_stack
-from typing import TypeVar
 from uuid import UUID
 
 from queues.logs import get_logger
 
 log = get_logger(__name__)
 
-T = TypeVar("T")
 
 STALL_SECONDS = 60
 CHECK_SECONDS = 1
@@ -37,7 +35,7 @@ def end_step() -> None:
     _steps_by_thread.pop(threading.get_ident(), None)
 
 
-def call_unwatched(function: Callable[[], T], message_id: UUID) -> T:
+def call_unwatched[T](function: Callable[[], T], message_id: UUID) -> T:
     """Call the project's code for a message, which may take as long as its time limit. Then start a new step."""
     end_step()
     try:

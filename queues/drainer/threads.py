@@ -7,7 +7,6 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
-from typing import TypeVar
 
 from asgiref.sync import sync_to_async
 from django.core.exceptions import ImproperlyConfigured
@@ -20,8 +19,6 @@ from queues.drainer import database, extra_connections, stalls
 from queues.drainer.fairness import RecentUsage
 from queues.drainer.session import build_reset_sql
 from queues.workers.connections import IDLE_SECONDS
-
-T = TypeVar("T")
 
 
 class Threads:
@@ -84,7 +81,7 @@ class Threads:
         self._event_loop.call_soon_threadsafe(responded.set)
         return not responded.wait(1)
 
-    def call_on_drain_loop(self, function: Callable[[], T]) -> T:
+    def call_on_drain_loop[T](self, function: Callable[[], T]) -> T:
         """Call `function` on the drain loop's thread, and return its result.
 
         If a drain is running on that thread, the call waits for the drain to end. The waiting thread reports `stalls`.

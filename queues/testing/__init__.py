@@ -12,9 +12,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
-from uuid import UUID
-
-from uuid_utils.compat import uuid7
+from uuid import UUID, uuid7
 
 from deadletters.client.replay.exports import read_export
 from deadletters.common.failures.failure import Failure, Subject
@@ -23,7 +21,7 @@ from queues.core.calling import call_with_message
 from queues.core.exceptions import CannotReplay as CannotReplay
 from queues.core.exceptions import NoHandler as NoHandler
 from queues.core.hooks import StoredBody, get_hook_type, parse_hook_message
-from queues.core.messages import Message, MessageMeta, MessageType, NewMessage, Payload, get_type_name, stream_uuid
+from queues.core.messages import Message, MessageMeta, MessageType, NewMessage, get_type_name, stream_uuid
 from queues.core.outcomes import Cause, FailureReason
 from queues.core.payloads import EncodedPayload, decode_payload
 from queues.core.registry import Handler, registry
@@ -35,7 +33,7 @@ from queues.testing.flows import drain as drain
 from queues.testing.replaying import prepare_replay
 
 
-def run(
+def run[Payload](
     message_type: MessageType[Payload] | str,
     payload: Payload,
     *,
@@ -122,7 +120,7 @@ def apply(
     return call_with_message(projection.handler.function, message._replace(headers=headers or {}, meta=meta))
 
 
-def run_hook(
+def run_hook[Payload](
     message_type: MessageType[Payload] | str,
     payload: Payload,
     *,

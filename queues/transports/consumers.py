@@ -243,5 +243,5 @@ def _parse_list_item(key: str, item: bytes) -> IncomingMessage:
             delivery_id=properties.get("delivery_tag"),
             tag=(key, item),
         )
-    except (ValueError, RecursionError, LookupError, TypeError, AttributeError):
+    except ValueError, RecursionError, LookupError, TypeError, AttributeError:
         return IncomingMessage(body=item, tag=(key, item))

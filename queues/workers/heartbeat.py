@@ -39,7 +39,7 @@ from contextlib import suppress
 from datetime import timedelta
 from functools import cache
 from typing import Any
-from uuid import UUID
+from uuid import UUID, uuid7
 
 from celery.concurrency import prefork
 from celery.signals import worker_init, worker_shutdown
@@ -48,7 +48,6 @@ from django.db import Error
 from django.db.models import Q, QuerySet
 from django.db.models.fields.json import KT
 from django.db.models.functions import Now
-from uuid_utils.compat import uuid7
 
 from queues.conf import conf
 from queues.core.registry import registry

@@ -320,7 +320,7 @@ def _update_row(row: Any, entry: Entry) -> None:
     """
     try:
         stored = {**json.loads(row.headers or "{}")}
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return
     headers = {**stored, ENTRY_HEADER: entry.task}
     # A row without QUEUE_HEADER is assumed to have started with the default queue.

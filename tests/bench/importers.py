@@ -9,12 +9,11 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Any
-from uuid import NAMESPACE_OID, uuid5
+from uuid import NAMESPACE_OID, uuid5, uuid7
 
 import django
 from django.db import connection, transaction
 from kombu import Connection
-from uuid_utils.compat import uuid7
 
 from tests.bench.harness import timed
 

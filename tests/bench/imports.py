@@ -14,11 +14,11 @@ from collections import defaultdict
 from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import partial
+from uuid import uuid7
 
 import confluent_kafka
 from amqp import Message
 from kombu import Connection
-from uuid_utils.compat import uuid7
 
 from tests.bench.brokers import PARTITIONS, run_kafka, run_rabbitmq
 from tests.bench.harness import Bench, Sample, execute

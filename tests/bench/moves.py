@@ -8,10 +8,9 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
-from uuid import UUID, uuid4
+from uuid import UUID, uuid4, uuid7
 
 from django.db import connection, transaction
-from uuid_utils.compat import uuid7
 
 from deadletters.lifecycle.sql import SNAPSHOTS
 from deadletters.models import DeadLetter

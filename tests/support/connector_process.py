@@ -63,7 +63,7 @@ class KillingConnector(Connector):
                 os.kill(os.getpid(), signal.SIGKILL)
             self.skip -= 1
 
-    def fetch(self, cursor: Any) -> Generator[Batch, None, None]:
+    def fetch(self, cursor: Any) -> Generator[Batch]:
         for batch in self.inner.fetch(cursor):
             if not batch.messages:
                 continue

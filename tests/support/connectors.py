@@ -47,7 +47,7 @@ class MemoryConnector(Connector):
         self.redelivered: list[Redelivery] = []
         self.error: Exception | None = None
 
-    def fetch(self, cursor: Any) -> Generator[Batch, None, None]:
+    def fetch(self, cursor: Any) -> Generator[Batch]:
         if self.error:
             raise self.error
         while self.failed:

@@ -15,7 +15,7 @@ def is_identical(first: Any, second: Any) -> bool:
         case dict():
             return first.keys() == second.keys() and all(is_identical(first[key], second[key]) for key in first)
         case list():
-            return len(first) == len(second) and all(map(is_identical, first, second))
+            return len(first) == len(second) and all(map(is_identical, first, second, strict=True))
         case float():
             return first == second and math.copysign(1, first) == math.copysign(1, second)
         case _:

@@ -33,7 +33,7 @@ def find_libraries(class_path: str) -> str:
 
     If Java or the libraries are not installed, skip the test, or fail it in CI.
     """
-    require_program("javac", package="default-jdk-headless")
+    require_program("javac", package="JDK 25")
     if not (LIBRARIES / class_path / ".installed").exists():
         skip_or_fail("The Java libraries are not installed. Run `make kafka`.")
     return str(LIBRARIES / class_path / "*")
@@ -91,7 +91,7 @@ def run_java(
     main_source = source_root / f"{main_class.replace('.', '/')}.java"
     files = [main_source, *sources] if main_source.exists() else list(sources)
     if files and not classes.exists():
-        options = [*(f"-J{option}" for option in QUICK_START), "-proc:none", "-parameters", "-encoding", "UTF-8"]
+        options = [*(f"-J{option}" for option in QUICK_START), "-proc:none", "-parameters", "--release", "25"]
         command = ["javac", *options, "-cp", libraries, "-sourcepath", source_root, "-d", classes, *files]
         result = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT)
         assert result.returncode == 0, result.stderr

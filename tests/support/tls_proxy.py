@@ -33,7 +33,7 @@ def run_tls_proxy(port: int, authority: trustme.CA, on_response: Callable[[str, 
                     upstream.request(self.command, self.path, body, {**self.headers, "X-Forwarded-Proto": "https"})
                     response = upstream.getresponse()
                     content = response.read()
-            except (OSError, HTTPException):
+            except OSError, HTTPException:
                 self.send_error(HTTPStatus.BAD_GATEWAY)
                 return
             on_response(self.path, content)

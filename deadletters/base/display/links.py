@@ -156,7 +156,7 @@ def get_code_url(templates: Mapping[str, str], build: str, file: str, line: str)
     segments = re.split(r"[/\\]", file)
     path = segments[len(root_patterns) :]
     # Compare each leading segment of the file's path with the corresponding segment of the root.
-    is_below_root = all(map(fnmatchcase, segments, root_patterns))
+    is_below_root = all(map(fnmatchcase, segments, root_patterns, strict=False))
     if not is_below_root or "" in path:
         return ""
     return _fill(templates["code"], build=_clean_build(build), path="/".join(path), line=line)

@@ -3,7 +3,6 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Generic, TypeVar
 
 from django.db import DatabaseError
 
@@ -12,8 +11,6 @@ from deadletters.conf import conf
 from queues.logs import get_logger
 
 log = get_logger(__name__)
-
-T = TypeVar("T")
 
 
 class SectionError(StrEnum):
@@ -24,7 +21,7 @@ class SectionError(StrEnum):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Section(Generic[T]):
+class Section[T]:
     """The result of loading a section. `value` is None if `error` is set."""
 
     name: str
@@ -32,7 +29,7 @@ class Section(Generic[T]):
     error: SectionError | None = None
 
 
-def load_section(name: str, query: Callable[[], T], *, seconds: float | None = None) -> Section[T]:
+def load_section[T](name: str, query: Callable[[], T], *, seconds: float | None = None) -> Section[T]:
     """Load an optional part of a page by running `query` with a statement timeout.
 
     A database error is logged, and reported in the result's `error`. Other exceptions propagate.

@@ -44,7 +44,7 @@ def record_visit(session: SessionBase) -> None:
     session.modified = was_modified
     try:
         session.save()
-    except (UpdateError, DatabaseError):
+    except UpdateError, DatabaseError:
         log.warning("visit_not_recorded")
 
 

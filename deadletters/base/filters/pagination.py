@@ -9,15 +9,13 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Generic, Self, TypeVar
+from typing import Self
 from uuid import UUID
 
 from django.core.exceptions import ValidationError
 from django.utils.translation import gettext as _
 
 _TIME_FORMAT = "%Y%m%dT%H%M%S.%f"
-
-Row_co = TypeVar("Row_co", covariant=True)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -109,7 +107,7 @@ AnyCursor = Cursor | CountCursor | NumberedCursor | StreamCursor | ItemCursor
 
 
 @dataclass(frozen=True, kw_only=True)
-class CursorPage(Generic[Row_co]):
+class CursorPage[Row]:
     """One page of a list.
 
     Attributes:
@@ -122,7 +120,7 @@ class CursorPage(Generic[Row_co]):
         is_indexing: The query used a search index that is not yet up to date, so it may have missed matching rows.
     """
 
-    rows: Sequence[Row_co]
+    rows: Sequence[Row]
     next: AnyCursor | None = None
     total: int | None = None
     is_capped: bool = False

@@ -35,7 +35,7 @@ def get_visibility_timeout(app: Celery) -> int:
         return 0
     try:
         return math.ceil(float(connection.transport_options["visibility_timeout"]))
-    except (KeyError, TypeError, ValueError, OverflowError):
+    except KeyError, TypeError, ValueError, OverflowError:
         return default
 
 

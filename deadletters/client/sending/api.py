@@ -78,7 +78,7 @@ class API:
             try:
                 self._connection = self._create_connection()
                 return self._connection
-            except (ValueError, HTTPException):
+            except ValueError, HTTPException:
                 problem = "DEADLETTERS_URL or HTTPS_PROXY has an invalid host or port."
             except OSError as error:
                 problem = f"DEADLETTERS_CA_FILE ({self.ca_file}) has no certificates that can be read: {error}."

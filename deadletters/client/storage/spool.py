@@ -572,7 +572,7 @@ def _escape(name: object) -> str:
 def _parse(name: str, content: bytes) -> Record:
     try:
         return {**json.loads(content), "record_id": name}
-    except (ValueError, TypeError, RecursionError):
+    except ValueError, TypeError, RecursionError:
         return wrap_damaged(name, content)
 
 

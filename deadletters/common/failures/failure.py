@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from itertools import chain, islice
 from types import FrameType, TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from deadletters.common.failures.chain import walk
 from deadletters.common.failures.json_safe import SizeLimit, pairs_to_json_safe
@@ -21,7 +21,6 @@ from deadletters.common.introspect import safe_isinstance
 from deadletters.common.text import escape_controls, excerpt, excerpt_ends, safe_str, truncate
 
 _DICT_DESCRIPTOR = BaseException.__dict__["__dict__"]
-E = TypeVar("E", bound=BaseException | None)
 _CONTEXT_ATTRIBUTE = "__deadletters_attribution__"
 _active_contexts: ContextVar[tuple["_Context", ...]] = ContextVar("active_contexts", default=())
 
@@ -167,7 +166,7 @@ class _Context:
     detail: Mapping[Any, Any]
 
 
-def attribute(exc: E, *subjects: Subject) -> E:
+def attribute[E: BaseException | None](exc: E, *subjects: Subject) -> E:
     """Attach subjects to an exception, so that its dead letter can be found by them.
 
     Args:
@@ -180,7 +179,7 @@ def attribute(exc: E, *subjects: Subject) -> E:
     return _attach(exc, _Context(_as_subjects(subjects), {}))
 
 
-def detail(exc: E, mapping: Mapping[str, Any]) -> E:
+def detail[E: BaseException | None](exc: E, mapping: Mapping[str, Any]) -> E:
     """Attach diagnostic values to an exception, to be stored with its dead letter.
 
     Args:
@@ -254,7 +253,7 @@ def _as_subjects(values: tuple[Any, ...]) -> tuple[Subject, ...]:
     return tuple(value if safe_isinstance(value, Subject) else Subject("", value) for value in values)
 
 
-def _attach(exc: E, context: _Context) -> E:
+def _attach[E: BaseException | None](exc: E, context: _Context) -> E:
     if exc is not None:
         _get_instance_dict(exc).setdefault(_CONTEXT_ATTRIBUTE, []).append(context)
     return exc

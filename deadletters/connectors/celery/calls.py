@@ -49,7 +49,7 @@ def compute_digest(task: TaskMessage, body: bytes, headers: Mapping[str, Any]) -
         workflow = {key: _remove_ids(signatures) for key, signatures in task.workflow.items()}
         parts = [task.name, call, workflow, typed_json.encode(_get_application_headers(headers))]
         return sha256(json.dumps(parts, sort_keys=True, default=repr).encode()).hexdigest()[:32]
-    except (RecursionError, TypeError, ValueError):  # For example, MessagePack keys that cannot be sorted.
+    except RecursionError, TypeError, ValueError:  # For example, MessagePack keys that cannot be sorted.
         return None
 
 

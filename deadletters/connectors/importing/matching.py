@@ -35,9 +35,7 @@ from datetime import datetime, timedelta
 from enum import Enum, auto
 from hashlib import sha256
 from typing import NamedTuple, Self
-from uuid import UUID, uuid5
-
-from uuid_utils.compat import uuid7
+from uuid import UUID, uuid5, uuid7
 
 from deadletters.client.messaging.messages import CELERY_FORMAT, RECOVERED_TASK_HEADER, get_sent_parameters
 from deadletters.common.digests import compute_message_digest

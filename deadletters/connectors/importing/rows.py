@@ -18,9 +18,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import cache
 from typing import Any, cast
-from uuid import uuid5
-
-from uuid_utils.compat import uuid7
+from uuid import uuid5, uuid7
 
 from deadletters.client.messaging.messages import (
     BY_NAME_HEADER,

@@ -64,7 +64,7 @@ def is_allowed_edit(
         # body, so that the new body may have only arguments.
         expected = _get_fixed_parts(old) or _get_fixed_parts([[], {}, {}])
         return _get_fixed_parts(new) == expected
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
 
 
@@ -72,7 +72,7 @@ def _parse(text: str | bytes) -> Any:
     """Parse a body as a worker does. Return None if it is not JSON."""
     try:
         return json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

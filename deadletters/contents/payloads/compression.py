@@ -4,9 +4,8 @@ import bz2
 import lzma
 import zlib
 from collections.abc import Callable
-from contextlib import suppress
+from compression import zstd
 from functools import partial
-from importlib import import_module
 from typing import Any
 
 from queues.core.exceptions import PayloadUnreadable
@@ -24,10 +23,8 @@ _DECOMPRESSORS: dict[bytes | tuple[bytes, ...], Callable[[], Any]] = {
     _ZLIB_HEADERS: zlib.decompressobj,  # kombu calls this gzip, and HTTP calls it deflate.
     b"BZh": bz2.BZ2Decompressor,
     b"\xfd7zXZ\x00": partial(lzma.LZMADecompressor, memlimit=_MAX_LZMA_MEMORY),
+    b"\x28\xb5\x2f\xfd": zstd.ZstdDecompressor,
 }
-for _module in ("backports.zstd", "compression.zstd"):  # Python has Zstandard from version 3.14.
-    with suppress(ImportError):
-        _DECOMPRESSORS[b"\x28\xb5\x2f\xfd"] = import_module(_module).ZstdDecompressor
 
 
 class TooLargeToUnpack(PayloadUnreadable):
@@ -35,7 +32,7 @@ class TooLargeToUnpack(PayloadUnreadable):
 
 
 def is_compressed(data: bytes) -> bool:
-    """Return True if the data begins like gzip, zlib, bzip2, xz or, if it is installed, Zstandard."""
+    """Return True if the data begins like gzip, zlib, bzip2, xz or Zstandard."""
     return any(map(data.startswith, _DECOMPRESSORS))
 
 

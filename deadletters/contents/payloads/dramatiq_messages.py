@@ -31,7 +31,7 @@ def is_allowed_edit(before: str, after: str) -> bool:
     try:
         json.loads(after, object_pairs_hook=_reject_duplicates)
         return _get_fixed_parts(old) == _get_fixed_parts(new)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
 
 

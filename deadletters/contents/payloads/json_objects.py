@@ -16,7 +16,7 @@ def load_object(text: str | bytes) -> dict[str, Any]:
     """Parse a JSON object. Return {} if the text is invalid JSON or is not an object. Bytes must be UTF-8."""
     try:
         value = json.loads(text.decode() if isinstance(text, bytes) else text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return value if isinstance(value, dict) else {}
 

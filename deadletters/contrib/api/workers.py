@@ -424,7 +424,7 @@ def _parse(
     """
     try:
         document = json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         document = None
     if not isinstance(document, dict):
         raise ParseError(_("The body must be a JSON object."))

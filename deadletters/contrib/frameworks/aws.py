@@ -9,15 +9,13 @@ AWS uses two formats:
 
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.tracebacks import HEADER
 from deadletters.contents.payloads.json_objects import get_text, load_object
 from deadletters.contents.payloads.lambda_records import split_record
 from deadletters.contrib.frameworks.reports import Report, get_count, parse_time
-
-_Value = TypeVar("_Value")
 
 # From the pages on dead-letter queues in the guides of Lambda and EventBridge.
 _LAMBDA_ATTRIBUTES = ("ErrorCode", "ErrorMessage", "RequestID")
@@ -77,7 +75,7 @@ def read_attributes(attributes: Mapping[str, Any]) -> Failure | None:
     return _read_function_error(load_object(message)) or Failure.from_stored(text, None)
 
 
-def remove_attributes(attributes: Mapping[str, _Value]) -> dict[str, _Value]:
+def remove_attributes[Value](attributes: Mapping[str, Value]) -> dict[str, Value]:
     """Return a message's attributes without those that AWS added when it dead-lettered the event.
 
     An application may use a name such as "RequestID" itself, so a name counts only beside AWS's error code and message.

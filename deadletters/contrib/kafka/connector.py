@@ -155,7 +155,7 @@ class KafkaConnector(BrokerConnector):
     def count_pending(self, cursor: Any) -> int:
         return self._open_reader(cursor).count_pending()
 
-    def fetch(self, cursor: Any) -> Generator[Batch, None, None]:
+    def fetch(self, cursor: Any) -> Generator[Batch]:
         reader = self._open_reader(cursor)
         with closing(reader.read(BATCH_SIZE)) as batches:
             for records in batches:

@@ -274,7 +274,7 @@ class Reader:
         if last := cursor["last_records"].pop(str(number), None):
             cursor["rewound_from"][str(number)] = last
 
-    def read(self, batch_size: int) -> Generator[list[Record], None, None]:
+    def read(self, batch_size: int) -> Generator[list[Record]]:
         """Yield the pending records in batches. At each yield, `cursor` already points past the yielded batch."""
         if not self.ends:
             return
@@ -383,7 +383,7 @@ def _read_headers(record: Message) -> Pairs | None:
         # a direct call, however, it skips the check, and using the list crashes the process. A call through
         # `methodcaller` is always checked.
         return methodcaller("headers")(record) or []
-    except (UnicodeDecodeError, SystemError):
+    except UnicodeDecodeError, SystemError:
         return None
 
 

@@ -271,7 +271,7 @@ class _Session:
     def close(self) -> None:
         try:
             self.connection.release()  # A clean shutdown makes the broker process pending acknowledgements.
-        except (OSError, AMQPError):
+        except OSError, AMQPError:
             disconnect(self.connection)
 
 
@@ -360,7 +360,7 @@ class RabbitMQConnector(BrokerConnector):
         except (OSError, AMQPError) as error:
             raise ConnectorError(self._describe_error(error)) from error
 
-    def fetch(self, cursor: Any) -> Generator[Batch, None, None]:
+    def fetch(self, cursor: Any) -> Generator[Batch]:
         """Yield the messages that are in the queues now, taking one batch from each queue in turn.
 
         Taking turns keeps a large backlog in one queue from delaying the others.
@@ -394,7 +394,7 @@ class RabbitMQConnector(BrokerConnector):
             # The unsettled messages were not delivered again, so their acknowledgements did arrive.
             yield Batch(cursor={})
 
-    def peek(self, cursor: Any, count: int) -> Generator[Batch, None, None]:  # noqa: ARG002
+    def peek(self, cursor: Any, count: int) -> Generator[Batch]:  # noqa: ARG002
         """Yield up to `count` messages from each queue for a dry run, and leave them in the queue.
 
         A quorum queue counts each peek towards its delivery limit. A message that already has a delivery count is
@@ -504,7 +504,7 @@ class RabbitMQConnector(BrokerConnector):
         headers[REQUEUED_HEADER] = [delivery.exchange, delivery.routing_key]
         try:
             self._publish(delivery.body, headers, delivery.properties, delivery.queue)
-        except (NotReady, PublishUnconfirmed, Terminal):
+        except NotReady, PublishUnconfirmed, Terminal:
             return False
         session.channel.basic_ack(delivery.tag)
         return True
@@ -742,7 +742,7 @@ class RabbitMQConnector(BrokerConnector):
             try:
                 session.ping()
                 return session, session.find_usable_keys(keys, queue)
-            except (OSError, AMQPError):
+            except OSError, AMQPError:
                 disconnect(session.connection)
         session = self._connect(NotReady)
         try:

@@ -138,7 +138,7 @@ class SQSConnector(BrokerConnector):
             total += int(reply["Attributes"]["ApproximateNumberOfMessages"])
         return total
 
-    def fetch(self, cursor: Any) -> Generator[Batch, None, None]:  # noqa: ARG002
+    def fetch(self, cursor: Any) -> Generator[Batch]:  # noqa: ARG002
         self.custom_format.load_reader()  # Fail before any message is received.
         errors = []
         readers = deque((queue, self._receive(queue)) for queue in self.queues)
@@ -158,7 +158,7 @@ class SQSConnector(BrokerConnector):
         if errors:
             raise ConnectorError(" ".join(errors))
 
-    def peek(self, cursor: Any, count: int) -> Generator[Batch, None, None]:  # noqa: ARG002
+    def peek(self, cursor: Any, count: int) -> Generator[Batch]:  # noqa: ARG002
         """Yield a few messages from each queue for a dry run, without deleting them or hiding them from consumers.
 
         SQS still counts this as a receive, so a redrive policy could move the messages away. `ConnectorError` is

@@ -274,7 +274,7 @@ def _load_masked(
         raise field_error("payload", message % {"limit": f"{max_bytes:,}"}, code="too_large")
     try:
         document = editable_json.parse(data.decode())
-    except (UnicodeDecodeError, ValidationError):
+    except UnicodeDecodeError, ValidationError:
         return "", {}, False
     value, secrets = editable_json.mask_secrets(document, parameters)
     return editable_json.dump_indented(value), secrets, True

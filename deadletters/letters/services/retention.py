@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import timedelta
 from itertools import accumulate
 from typing import IO, Any
-from uuid import UUID
+from uuid import UUID, uuid7
 
 from django.core.exceptions import ValidationError
 from django.core.files.base import ContentFile
@@ -21,7 +21,6 @@ from django.db import DataError, IntegrityError, OperationalError, transaction
 from django.db.models import BooleanField, Exists, F, OuterRef, Q, QuerySet
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Greatest
-from uuid_utils.compat import uuid7
 
 from deadletters.audit import log
 from deadletters.base import permissions

@@ -1,14 +1,11 @@
 """Options that several subcommands share, and the functions that read them."""
 
 from argparse import ArgumentParser, ArgumentTypeError, Namespace
-from typing import TypeVar
 from uuid import UUID
 
 from deadletters.base.filters import LetterFilter, ListFilter
 from deadletters.management.subcommands.base import UsageError, parse_non_empty
 from deadletters.recovery.plan import Duplicates, Plan
-
-FilterT = TypeVar("FilterT", bound=ListFilter)
 
 # The options that set a field of a recovery `Plan`. An omitted option is None, and the plan keeps its default.
 _PLAN_OPTIONS = (
@@ -70,7 +67,7 @@ def add_filter_options(parser: ArgumentParser, filter_class: type[ListFilter]) -
         )
 
 
-def get_filter(options: Namespace, filter_class: type[FilterT], *, after: str = "") -> FilterT:
+def get_filter[FilterT: ListFilter](options: Namespace, filter_class: type[FilterT], *, after: str = "") -> FilterT:
     """Build a filter from the options. Raises ValidationError for invalid values."""
     params = {name: getattr(options, f"filter_{name}") or "" for name in filter_class.get_term_fields()}
     return filter_class.parse({**params, "after": after})

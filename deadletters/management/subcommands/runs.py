@@ -8,18 +8,17 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from itertools import islice
-from typing import Any, TypeVar
+from typing import Any
 from uuid import UUID
 
 from deadletters.audit.log import authorize
 from deadletters.base import permissions
-from deadletters.base.filters import SIZES, CursorPage, ItemFilter, RunFilter
+from deadletters.base.filters import SIZES, CursorPage, ItemFilter, ListFilter, RunFilter
 from deadletters.base.labels import get_label
 from deadletters.exports.records import RUN, RUN_ITEM, RUN_STATUS
 from deadletters.lifecycle.transitions import Cancellation
 from deadletters.management.subcommands.base import SUCCESS, Context, add_subcommand
 from deadletters.management.subcommands.options import (
-    FilterT,
     add_acknowledge_option,
     add_comment_option,
     add_filter_options,
@@ -37,8 +36,6 @@ from deadletters.recovery.waits import Wait, WaitKind, get_wait
 from queues.masking.text import mask_text
 
 MAX_ROWS = 1_000_000
-
-RowT = TypeVar("RowT")
 
 
 def register(subparsers: Any) -> None:
@@ -163,7 +160,9 @@ def describe_progress(run: RecoveryRun, totals: Mapping[str, int]) -> str:
     return Progress.for_run(run, totals, canary=plan.canary if plan else 0).describe()
 
 
-def _iter_rows(get_page: Callable[[FilterT], CursorPage[RowT]], filters: FilterT) -> Iterator[RowT]:
+def _iter_rows[FilterT: ListFilter, RowT](
+    get_page: Callable[[FilterT], CursorPage[RowT]], filters: FilterT
+) -> Iterator[RowT]:
     """Yield the rows of successive pages, loading each page only when it is needed."""
     filters = replace(filters, size=max(SIZES))
     page = get_page(filters)

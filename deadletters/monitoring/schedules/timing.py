@@ -62,7 +62,7 @@ class Timing:
                 return start if start > after else after + timedelta(seconds=self.seconds)
             if self.crontab and (crontab := _load_crontab(self.crontab, self.zone)):
                 return _get_next_match(crontab, max(start, after))
-        except (OverflowError, ValueError):  # After the year 9999, which some projects use for "never".
+        except OverflowError, ValueError:  # After the year 9999, which some projects use for "never".
             return None
         return start if start > after and not self.other else None
 
@@ -89,7 +89,7 @@ def parse_crontab(minute: str, hour: str, day_of_month: str, month_of_year: str,
     """Return the value of `Timing.crontab` for fields in Celery's syntax, or "" if they are invalid."""
     try:
         return _format_crontab(schedules.crontab(minute, hour, day_of_week, day_of_month, month_of_year))
-    except (ValueError, schedules.ParseException):
+    except ValueError, schedules.ParseException:
         return ""
 
 
@@ -124,7 +124,7 @@ def _load_crontab(expression: str, zone: str) -> schedules.crontab | None:
         crontab = schedules.crontab(minute, hour, day_of_week, day_of_month, month_of_year, nowfun=_crontab_now.get)
         crontab.tz = ZoneInfo(zone)
         _get_next_match(crontab, datetime.now(UTC))
-    except (ValueError, KeyError, RuntimeError, schedules.ParseException):
+    except ValueError, KeyError, RuntimeError, schedules.ParseException:
         return None
     return crontab
 

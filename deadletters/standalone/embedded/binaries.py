@@ -171,7 +171,7 @@ def _read_version(path: Path, server_user: ServerUser | None) -> int:
         return 0
     try:
         output = subprocess.run([path, "--version"], capture_output=True, text=True, timeout=30).stdout
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return 0
     match = re.search(r"(?:\) |v=)(\d+)", output)  # "postgres (PostgreSQL) 15.4" or "Valkey server v=9.1.0"
     return int(match[1]) if match else 0

@@ -39,6 +39,6 @@ def source_revision(base: Path) -> str:
         command = ["git", "-C", str(base), "rev-parse", "--short=12", "HEAD"]
         try:
             return subprocess.run(command, capture_output=True, text=True, check=True, timeout=5).stdout.strip()
-        except (OSError, subprocess.SubprocessError):
+        except OSError, subprocess.SubprocessError:
             pass  # git is not installed, or another user owns the checkout.
     return metadata.version("deadletters")

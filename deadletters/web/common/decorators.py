@@ -6,7 +6,7 @@ Most views need only `require_permission`. It applies `dashboard_page` and the C
 from collections.abc import Callable
 from functools import wraps
 from http import HTTPStatus
-from typing import Concatenate, ParamSpec
+from typing import Concatenate
 from urllib.parse import urlsplit
 
 from django.contrib.auth.views import redirect_to_login
@@ -41,8 +41,7 @@ from queues.logs import get_logger
 
 log = get_logger(__name__)
 
-P = ParamSpec("P")
-View = Callable[Concatenate[HttpRequest, P], HttpResponseBase]
+type View[**P] = Callable[Concatenate[HttpRequest, P], HttpResponseBase]
 
 CONTENT_SECURITY_POLICY = (
     "default-src 'none'; script-src {assets}; style-src {assets}; img-src {assets}; font-src {assets}; "
@@ -50,7 +49,7 @@ CONTENT_SECURITY_POLICY = (
 )
 
 
-def dashboard_page(view: View[P]) -> View[P]:
+def dashboard_page[**P](view: View[P]) -> View[P]:
     """Make a view set `request.htmx`, render in one language and send a Content-Security-Policy header.
 
     A project that installs the dashboard therefore needs no middleware for these. If the project does use the CSP
@@ -76,7 +75,7 @@ def dashboard_page(view: View[P]) -> View[P]:
     return wrapper
 
 
-def require_permission(*permissions: str) -> Callable[[View[P]], View[P]]:
+def require_permission[**P](*permissions: str) -> Callable[[View[P]], View[P]]:
     """Restrict a view to signed-in users who have the view permission and at least one of `permissions`.
 
     The view runs in one transaction, with the PAGE_TIMEOUT_SECONDS statement timeout and in the viewer's time zone. Its
@@ -120,7 +119,7 @@ def require_permission(*permissions: str) -> Callable[[View[P]], View[P]]:
     return decorator
 
 
-def _require_readable_body(view: View[P]) -> View[P]:
+def _require_readable_body[**P](view: View[P]) -> View[P]:
     """Make a view check that a POST's body is complete and readable, and then check the CSRF token.
 
     The order matters. `CsrfViewMiddleware` parses a multipart body and discards its bytes, so the body could not be

@@ -3,7 +3,6 @@
 from collections.abc import Iterable, Iterator
 from datetime import UTC, tzinfo
 from functools import cache
-from typing import TypeVar
 from urllib.parse import urlsplit
 from zoneinfo import ZoneInfo, available_timezones
 
@@ -19,8 +18,6 @@ from deadletters.base.timeouts import statement_timeout
 from deadletters.conf import conf
 from deadletters.lifecycle.transitions import Cancellation
 from deadletters.web.common.routing import resolve_path
-
-T = TypeVar("T")
 
 PAGE_URL_NAMES = {
     "overview",
@@ -136,7 +133,7 @@ def _iter_parent_paths(path: str) -> Iterator[str]:
         yield parent
 
 
-def stream_with_timeout(chunks: Iterable[T]) -> Iterator[T]:
+def stream_with_timeout[T](chunks: Iterable[T]) -> Iterator[T]:
     """Yield the chunks of a streaming response, producing each under the page's statement timeout.
 
     Django reads the chunks after the view has returned, when the view's own timeout no longer applies.

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterable
 from functools import wraps
-from typing import ParamSpec
 
 from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponseBase
@@ -12,8 +11,6 @@ from deadletters.base.fields import EXPECTED_TIME, parse_iso_time
 from deadletters.web.common.decorators import View
 from deadletters.web.common.errors import invalid_request
 
-P = ParamSpec("P")
-
 Check = Callable[[str], str]
 """Takes a parameter's value and returns the problem with it, such as "must be a number", or "" if it is valid."""
 
@@ -21,7 +18,7 @@ MAX_QUOTED_LENGTH = 40
 """The maximum number of characters of an unknown parameter's name that an error message quotes."""
 
 
-def allow_params(*names: str, **checks: Check) -> Callable[[View[P]], View[P]]:
+def allow_params[**P](*names: str, **checks: Check) -> Callable[[View[P]], View[P]]:
     """Make a view return 400 for an unknown, repeated or invalid query parameter.
 
     Args:

@@ -9,7 +9,6 @@ import time
 from collections.abc import Callable
 from functools import wraps
 from http import HTTPStatus
-from typing import ParamSpec
 
 from django.http import HttpRequest, HttpResponse, HttpResponseBase
 
@@ -17,13 +16,11 @@ from deadletters.base.digests import get_digest
 from deadletters.web.common.decorators import View
 from deadletters.web.common.http import wants_fragment
 
-P = ParamSpec("P")
-
 MAX_AGE_SECONDS = 60
 """How long an X-Version value stays valid. Charts, mutes and waiting times change over time even if no data does."""
 
 
-def skip_unchanged(get_state: Callable[..., object]) -> Callable[[View[P]], View[P]]:
+def skip_unchanged[**P](get_state: Callable[..., object]) -> Callable[[View[P]], View[P]]:
     """Make a view answer a poll with 204 while the result of `get_state` is unchanged, for up to `MAX_AGE_SECONDS`.
 
     Args:

@@ -124,7 +124,7 @@ def triage(request: HttpRequest, group_id: UUID) -> HttpResponse:
     elif is_valid:
         try:
             is_changed = form.save()
-        except (StaleChange, ObjectDoesNotExist):
+        except StaleChange, ObjectDoesNotExist:
             group = _get_group_or_404(group_id)
             form.reject_as_stale(group)
         except ValidationError as error:

@@ -178,7 +178,7 @@ def bulk_triage(request: HttpRequest) -> HttpResponse:
                     row_version=seen.row_version,
                     open_count=seen.open_count,
                 )
-            except (StaleChange, FailureGroup.DoesNotExist):
+            except StaleChange, FailureGroup.DoesNotExist:
                 stale_ids.append(seen.id)
             else:
                 if result:  # False if the action changed nothing.
@@ -217,7 +217,7 @@ def merge(request: HttpRequest) -> HttpResponse:
             )
             messages.success(request, _("Groups merged. Use Unmerge to separate them again."))
             return redirect(target)
-    except (StaleChange, FailureGroup.DoesNotExist):
+    except StaleChange, FailureGroup.DoesNotExist:
         return _reject_stale(request, _find_stale_ids(selection), request.get_full_path())
     except ValidationError as error:
         form.add_service_error(error)

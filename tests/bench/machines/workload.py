@@ -55,7 +55,7 @@ class Sender(threading.Thread):
         while True:
             try:
                 self.submit(self.count)
-            except (Error, DashboardError):
+            except Error, DashboardError:
                 connection.close()
             else:
                 self.count += 1

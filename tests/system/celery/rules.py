@@ -245,7 +245,7 @@ def _decode_protocol_1(message: Mapping[str, Any]) -> dict[str, Any] | None:
     loaders = {"application/json": json.loads, "application/x-python-serialize": pickle.loads}
     try:
         body = loaders[message["content_type"]](message["body"])
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None
     return body if isinstance(body, dict) and "task" in body else None
 

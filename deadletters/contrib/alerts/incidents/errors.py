@@ -115,7 +115,7 @@ def categorize_unreachable(destination: str) -> IncidentCategory:
     """
     try:
         get_transport(destination)
-    except (NoRoute, NotReady):
+    except NoRoute, NotReady:
         return IncidentCategory.ERROR
     return IncidentCategory.OUTAGE
 

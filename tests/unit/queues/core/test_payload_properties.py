@@ -100,7 +100,7 @@ def is_plain_json(value: Any) -> bool:
     """Return True if `encode_payload` must accept the value."""
     try:
         text = json.dumps(value, allow_nan=False)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
     return is_identical(json.loads(text), value) and len(text) < 20_000
 
