@@ -398,7 +398,7 @@ class LegalHoldAdmin(AuditedAdmin):
         A hold on an existing letter affects only that letter's source. A hold on a group or subject affects every
         source, because it also covers future letters from any source.
         """
-        letters = DeadLetter.objects.filter(pk__in=[obj.dead_letter_id])
+        letters = DeadLetter.objects.filter(pk__in=[obj.dead_letter_id])  # type: ignore[misc]
         return list(letters.values_list("source_table", flat=True)) or None
 
     def add_view(self, request: HttpRequest, *args: Any, **kwargs: Any) -> Any:

@@ -316,7 +316,7 @@ def list_messages(letter_ids: Sequence[UUID]) -> list[tuple[UUID, UUID, str]]:
     versions = DeadLetterPayload.objects.filter(dead_letter__in=letter_ids)
     return [
         *letters.values_list("pk", "source_id", "source_table"),
-        *letters.exclude(original_id=None).values_list("pk", "original_id", "source_table"),
+        *letters.exclude(original_id=None).values_list("pk", "original_id", "source_table"),  # type: ignore[list-item]
         *versions.values_list("dead_letter", "message_id", "dead_letter__source_table"),
         # For a letter from a broker, also look for the same message id in the inbox.
         *letters.filter(source_table=BROKER).values_list("pk", "source_id", Value(INBOX)),

@@ -172,7 +172,7 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
     in_group = Q()
     for fingerprint, version in restored_keys:
         in_group |= Q(error_fingerprint=fingerprint, error_fingerprint_version=version)
-    if DeadLetter.objects.filter(in_group, pk__in=[combined.sample_letter_id]).exists():
+    if DeadLetter.objects.filter(in_group, pk__in=[combined.sample_letter_id]).exists():  # type: ignore[misc]
         combined.sample_letter_id = uuid4()  # `replace_samples` replaces a sample that does not exist.
     regrouping.save_regrouped(group)
     regrouping.save_regrouped(combined)

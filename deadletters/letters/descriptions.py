@@ -53,7 +53,7 @@ def refresh(group: FailureGroup, *, in_request: bool = False) -> None:
         fingerprint = {"fingerprint": OuterRef("error_fingerprint"), "version": OuterRef("error_fingerprint_version")}
         is_in_group = Exists(group.fingerprints.filter(**fingerprint))
         columns = (ERROR_START if in_request else _WHOLE_ERROR, "cause", "failure_reason")
-        letters = DeadLetter.objects.filter(is_in_group, pk__in=[group.sample_letter_id])
+        letters = DeadLetter.objects.filter(is_in_group, pk__in=[group.sample_letter_id])  # type: ignore[misc]
         occurrences = Occurrence.objects.filter(is_in_group, dead_letter__in=[group.sample_letter_id])
         earlier_failures = occurrences.order_by("number")
         sample = letters.values_list(*columns).first() or earlier_failures.values_list(*columns).first()
@@ -72,7 +72,7 @@ def describe(group: FailureGroup, *, in_request: bool = False) -> None:
     Pass `in_request=True` during a web request. A large payload is then not read, so its secrets are unknown and a
     notice may replace the error. Do not save the group in that case.
     """
-    letters = DeadLetter.objects.filter(pk__in=[group.sample_letter_id])
+    letters = DeadLetter.objects.filter(pk__in=[group.sample_letter_id])  # type: ignore[misc]
     error_column = ERROR_START if in_request else _WHOLE_ERROR
     sample = letters.values_list(error_column, "cause", "failure_reason").first()
     # If the sample letter has been deleted, use the error line that the group has stored.

@@ -131,7 +131,7 @@ def _authorize(note: Note, user: Any, subject: Subject | None) -> Actor:
     elif note.group_id:
         letters = select_group_letters(note.group_id)
     else:
-        letters = DeadLetter.objects.filter(pk__in=[note.dead_letter_id])
+        letters = DeadLetter.objects.filter(pk__in=[note.dead_letter_id])  # type: ignore[misc]
     if note.author == user.get_username() and has_permission(user, ADD_NOTE):
         try:
             return (

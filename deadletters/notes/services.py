@@ -42,7 +42,7 @@ def add_note(*, text: str, user: Any, dead_letter_id: UUID | None = None, group_
         ValidationError: The text is blank or too long.
     """
     # A user who may add a note to any letter of a group may add one to that group.
-    letters = select_group_letters(group_id) if group_id else DeadLetter.objects.filter(pk__in=[dead_letter_id])
+    letters = select_group_letters(group_id) if group_id else DeadLetter.objects.filter(pk__in=[dead_letter_id])  # type: ignore[misc]
     actor = authorize_selection(user, ACTIONS["note"].permission, letters)
     text = clean_note(text)
     # Lock the letter or group, so that the second of two concurrent submissions sees the first as a duplicate.

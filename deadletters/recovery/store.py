@@ -183,7 +183,7 @@ def _save_argument_choice(plan: Plan, item_ids: list[UUID]) -> None:
     """
     letter_ids = RecoveryItem.objects.filter(pk__in=item_ids).values("dead_letter_id")
     letters = DeadLetter.objects.alias(signature=RawSQL(SIGNATURE_SQL, [], TextField()))  # noqa: S611 - a constant
-    refused_letters = letters.filter(pk__in=letter_ids, signature__in=plan.refused_signatures)
+    refused_letters = letters.filter(pk__in=letter_ids, signature__in=plan.refused_signatures or [])
     tokens = RecoveryToken.objects.filter(dead_letter__in=refused_letters, item_id__in=item_ids)
     tokens.update(by_name=plan.by_name, by_position=plan.by_position)
 

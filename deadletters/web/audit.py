@@ -43,7 +43,8 @@ def action_list(request: HttpRequest) -> HttpResponse:
     """Show a page of the audit log. An invalid filter gives status 400, field errors and no entries."""
     now = timezone.now()
     usernames = queries.get_distinct_values("actor", user=request.user)
-    context = _bind_form(request) | {"usernames": usernames, "now": now, "more_filters": ("target", "since", "until")}
+    context = _bind_form(request)
+    context |= {"usernames": usernames, "now": now, "more_filters": ("target", "since", "until")}
     if "filter_error" in context:
         return render(request, "deadletters/audit/list.html", context, status=400)
 

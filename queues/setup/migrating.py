@@ -98,7 +98,7 @@ def _extend_plan(
         planned = {(migration.app_label, migration.name) for migration in forwards}
         migrated = _get_migrated_apps(connection.alias, applied | planned)
         install = RunPython(lambda *_: definitions.install(connection, migrated))
-        forwards[-1].operations = [*forwards[-1].operations, install]  # type: ignore[misc]
+        forwards[-1].operations = [*forwards[-1].operations, install]
     for migration in reversed(backwards):  # Each call adds an operation that runs before those of earlier calls.
         if migration.initial:  # Unapplying the initial migration takes the app to zero.
             _plan_removal(connection, historical_apps, first=backwards[0], initial=migration)
@@ -136,7 +136,7 @@ def _create_tables(connection: BaseDatabaseWrapper, app_labels: Sequence[str], p
         # If only `deadletters` is disabled, Django still plans the migrations of `queues`. They were applied above, so
         # keep them from changing the database again.
         if migration.app_label in app_labels:
-            migration.operations = [SeparateDatabaseAndState(state_operations=migration.operations)]  # type: ignore[misc]
+            migration.operations = [SeparateDatabaseAndState(state_operations=migration.operations)]
 
 
 def is_old_database(using: str = DEFAULT_DB_ALIAS) -> bool:
@@ -224,9 +224,9 @@ def _plan_removal(
 
     # Django unapplies operations in reverse order. So `uninstall` is appended to run first, and `delete` is prepended
     # to run last.
-    first.operations = [*first.operations, RunPython(RunPython.noop, uninstall)]  # type: ignore[misc]
+    first.operations = [*first.operations, RunPython(RunPython.noop, uninstall)]
     if connection.alias == DEFAULT_DB_ALIAS:
-        initial.operations = [RunPython(RunPython.noop, delete), *initial.operations]  # type: ignore[misc]
+        initial.operations = [RunPython(RunPython.noop, delete), *initial.operations]
 
 
 def _delete_related_rows(app_label: str) -> None:
@@ -246,7 +246,7 @@ def guard(migration: Migration) -> None:
     A migration that is not atomic, or is already wrapped, is left unchanged.
     """
     if migration.atomic and not any(isinstance(operation, GuardedOperations) for operation in migration.operations):
-        migration.operations = [GuardedOperations(migration)]  # type: ignore[misc]
+        migration.operations = [GuardedOperations(migration)]
 
 
 class GuardedOperations(SeparateDatabaseAndState):

@@ -33,7 +33,7 @@ def find_libraries(class_path: str) -> str:
 
     If Java or the libraries are not installed, skip the test, or fail it in CI.
     """
-    require_program("javac", package="JDK 25")
+    require_program("javac", package="openjdk-25-jdk-headless")
     if not (LIBRARIES / class_path / ".installed").exists():
         skip_or_fail("The Java libraries are not installed. Run `make kafka`.")
     return str(LIBRARIES / class_path / "*")

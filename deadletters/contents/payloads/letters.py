@@ -389,7 +389,7 @@ def select_payload(column: Expression | F, length: int = MAX_PAYLOAD_BYTES + 1) 
     jsonb value may be only a placeholder that quotes the raw bytes, so it is ignored.
     """
     encoded = Func(select_json(column, length), Value("UTF8"), function="convert_to", output_field=BinaryField())
-    return Substr(Coalesce("envelope_raw", encoded), 1, length, output_field=BinaryField())
+    return Substr(Coalesce("envelope_raw", encoded), 1, length, output_field=BinaryField())  # type: ignore[arg-type]
 
 
 def mask_column(text: str | None, only: Set[str] | None = None, *, is_shown: bool = True) -> MaskedJSON:

@@ -429,7 +429,8 @@ def _parse(
     if not isinstance(document, dict):
         raise ParseError(_("The body must be a JSON object."))
     try:
-        fields = read_fields(document, types, required) | {name: read_uuid(document, name) for name in ids}
+        fields = read_fields(document, types, required)
+        fields |= {name: read_uuid(document, name) for name in ids}
         # Only a heartbeat has `routes` and `task_counts`. Check the values inside these two objects.
         if not all(isinstance(queue, str) for queue in fields.get("routes", {}).values()):
             raise ValidationError(_('"routes" must have a string for each task'))

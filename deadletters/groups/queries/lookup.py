@@ -79,7 +79,7 @@ def get_sample_letter(letter_id: UUID | None) -> DeadLetter | None:
 
     Do not save the instance. It has only a few fields, and only the start of the error text, with secrets hidden.
     """
-    letters = DeadLetter.objects.filter(pk__in=[letter_id])
+    letters = DeadLetter.objects.filter(pk__in=[letter_id])  # type: ignore[misc]
     fields = (
         "dead_letter_id",
         "source_table",

@@ -86,7 +86,7 @@ def apply(request: HttpRequest) -> HttpResponse:
         return invalid_request(request, error_message(error))
     form = FORMS[selection.action](request.POST)
     if not form.is_valid():
-        context = _get_context(selection) | {"form": form}
+        context: dict[str, object] = _get_context(selection) | {"form": form}
         return render(request, "deadletters/live_queues/bulk_confirm.html", context, status=form.status_code)
 
     reason = form.cleaned_data["reason"]

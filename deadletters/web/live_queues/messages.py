@@ -69,7 +69,8 @@ CONFLICT_MESSAGES: Mapping[object, Any] = {
 @require_safe
 def message_list(request: HttpRequest, source: str) -> HttpResponse:
     """List the messages of one queue, ordered by the time at which they are due."""
-    context = bind_filter_form(request, FILTERS[source]) | {"source": source, "table": SOURCES[source]}
+    context = bind_filter_form(request, FILTERS[source])
+    context |= {"source": source, "table": SOURCES[source]}
     context["filter_form"].order_fields(MAIN_FILTERS)
     context["more_filters"] = context["filter_form"].fields.keys() - MAIN_FILTERS
     if filters := context.get("filters"):
