@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from uuid import UUID
 
-from django.db.models import F, Q
+from django.db.models import Q
 
 from deadletters.contents.payloads.bodies import find_large_bodies, read_bodies
 from deadletters.contents.payloads.letters import LETTERS_PER_QUERY, mask_letter, read_batch, read_letters
@@ -140,8 +140,7 @@ def find_payloads(source: str, message_ids: Collection[UUID]) -> tuple[dict[UUID
     rows = MODELS[source].objects.filter(pk__in=message_ids)
     # A row of the perspectives queue has no payload of its own. It refers to a stored event.
     body_column = "event_id" if source == PERSPECTIVES else "pk"
-    # With F(), because Django 5.2.0 drops a repeated field name.
-    queued = rows.values_list("pk", F(body_column), "dead_letter_id")
+    queued = rows.values_list("pk", body_column, "dead_letter_id")
     body_ids = {pk: body_id for pk, body_id, letter_id in queued if not letter_id}
     # A message that a recovery has queued may have an edited payload, so the original is read from its letter.
     letter_ids = {pk: letter_id for pk, _body_id, letter_id in queued if letter_id}
