@@ -5,11 +5,13 @@ caller then sees only None. Even a decorator that returns the coroutine has fini
 transaction, lock or `except` clause has no effect.
 """
 
+import contextlib
 import inspect
 from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from deadletters.common.introspect import qualified_name
 from queues.core.exceptions import InvalidSetting
 
 MAX_WRAPPERS = 100
@@ -29,7 +31,7 @@ def check_function(label: str, function: Callable[..., object]) -> None:
         flags = getattr(getattr(layer, "__code__", None), "co_flags", 0)
         if flags & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR):
             raise InvalidSetting(label, name, "a function or coroutine function, not a generator")
-        if not flags & inspect.CO_COROUTINE:
+        if not flags & inspect.CO_COROUTINE or _is_atomic_wrapper(layer):
             has_sync_wrapper = True
         elif has_sync_wrapper:
             expected = (
@@ -37,6 +39,14 @@ def check_function(label: str, function: Callable[..., object]) -> None:
                 "Change or remove its synchronous decorator"
             )
             raise InvalidSetting(label, name, expected)
+
+
+def _is_atomic_wrapper(layer: object) -> bool:
+    """`@transaction.atomic` gives an async function an async wrapper, in which Django then refuses to connect."""
+    if not inspect.isfunction(layer) or layer.__globals__ is not vars(contextlib):
+        return False
+    enclosed = inspect.getclosurevars(layer).nonlocals.values()
+    return any(qualified_name(type(value)) == "django.db.transaction.Atomic" for value in enclosed)
 
 
 def _list_layers(function: Any) -> list[Any]:

@@ -199,7 +199,7 @@ def test_architecture_names_existing_functions_and_tests() -> None:
 
     assert rows
     for name, path, test in rows:
-        assert re.search(rf"(def|class) {name}\(", (ROOT / path).read_text()), f"{path} has no {name}"
+        assert re.search(rf"(def|class) {name}[(\[]", (ROOT / path).read_text()), f"{path} has no {name}"
         assert (ROOT / test).exists()
 
 

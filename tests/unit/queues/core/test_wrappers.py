@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from asgiref.sync import async_to_sync, markcoroutinefunction, sync_to_async
 from django.db import transaction
+from django.utils import timezone
 
 from queues.core.calling import call
 from queues.core.exceptions import InvalidSetting
@@ -102,6 +103,7 @@ ACCEPTED = {
     "async": ship,
     "async wrappers": awaiting(awaiting(ship)),
     "async class": Awaiting(ship),
+    "context manager": timezone.override("UTC")(ship),
     "sync wrappers": returning(returning(ship_now)),
     "partial": update_wrapper(partial(ship), ship),
     "async_to_sync": async_to_sync(ship),
