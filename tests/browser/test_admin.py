@@ -119,7 +119,7 @@ def test_lists_fit_the_window_with_long_names_and_errors(desktop, rows):
         desktop.goto(admin_url(model, "changelist"))
         table = desktop.get_by_role("table").filter(has=desktop.get_by_role("columnheader", name="Error"))
         expect(table.get_by_role("columnheader").last).to_be_in_viewport(ratio=0.99)
-        expect(desktop.get_by_role("navigation", name="Filter")).to_be_in_viewport()
+        expect(desktop.get_by_role("search", name="Filter")).to_be_in_viewport()
         assert table.get_by_role("row").nth(1).bounding_box()["height"] < 110, model
 
 

@@ -6,9 +6,9 @@ import subprocess
 from contextlib import suppress
 from pathlib import Path
 from urllib.parse import urlsplit
-from urllib.request import urlopen
 
 import pytest
+import requests
 
 from tests.support.factories import create_letter
 from tests.support.launcher import get_free_port, wait_until
@@ -56,8 +56,10 @@ def test_prometheus_scrapes_with_a_token(live_server, settings, tmp_path):
     address = f"127.0.0.1:{get_free_port()}"
 
     def get_letter_count():
-        with suppress(OSError), urlopen(f"http://{address}/api/v1/query?query=sum(deadletters_letters)") as response:
-            return [result["value"][1] for result in json.load(response)["data"]["result"]]
+        with suppress(requests.RequestException):
+            response = requests.get(f"http://{address}/api/v1/query?query=sum(deadletters_letters)", timeout=10)
+            response.raise_for_status()
+            return [result["value"][1] for result in response.json()["data"]["result"]]
 
     command = [
         "prometheus",
