@@ -123,6 +123,7 @@ def test_old_wakeups_are_merged_although_messages_keep_arriving(sent, monkeypatc
     monkeypatch.setattr(drainer, "drain", lambda *sources, **_: drains.append(sources) or DrainReport(more=True))
     monkeypatch.setattr(redundant_wakeups, "_since_drain_start", {})
     monkeypatch.setattr(redundant_wakeups, "STALE_SECONDS", 30)
+    monkeypatch.setattr(due_messages, "wake", lambda target: None)  # Its thread would commit a row for later tests.
     monkeypatch.setattr(redundant_wakeups, "_empty_drains", Counter())
 
     for _ in range(20):
