@@ -45,6 +45,8 @@ from tests.support.notifications import check_alerts
 
 RULES = ("args[0].number", "arguments.payload.text", "headers.id", "headers.origin", "properties.correlation_id")
 TASKS = 2_000
+RECOVERED_TASKS = 5_000
+"""A run starts with a few canaries, which take seconds. With fewer tasks, that time would dominate."""
 TIMEOUT_SECONDS = 600
 
 
@@ -131,7 +133,7 @@ def compare_capture(bench: Bench, project: Project, *, is_failing: bool) -> floa
 
 def celery_recovery(bench: Bench, project: Project | None = None) -> None:
     """Recover and confirm with the default plan, against sending and running the same tasks."""
-    count, project = bench.size(TASKS), project or Project()
+    count, project = bench.size(RECOVERED_TASKS), project or Project()
     user, _ = User.objects.get_or_create(username="bench", is_superuser=True)
 
     def send_and_run() -> Sample:
