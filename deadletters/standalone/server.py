@@ -4,7 +4,9 @@ HTTP keep-alive is off, so a client holds a connection only during a request. An
 use the server without exhausting its connections.
 """
 
+import multiprocessing
 import resource
+import sys
 from importlib import import_module
 
 from django.conf import settings
@@ -27,6 +29,8 @@ With Granian's default limit, the headers of all connections together could take
 def serve(address: str, port: int, workers: int = 1) -> None:
     """Serve the dashboard until SIGINT or SIGTERM."""
     import_module(APPLICATION_MODULE)  # Import before forking, so that Granian's processes share the memory.
+    if sys.platform == "linux":  # By default, each of them would load its own copy. On macOS, forking is unsafe.
+        multiprocessing.set_start_method("fork", force=True)
     Granian(
         f"{APPLICATION_MODULE}:application",
         address=address,

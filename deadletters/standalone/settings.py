@@ -343,7 +343,7 @@ def name_allowed_hosts_variable(record: logging.LogRecord) -> bool:
     return True
 
 
-# LOGGING must not contain a lambda. Granian pickles it for its worker processes.
+# LOGGING must not contain a lambda. Granian pickles it for worker processes that are not forked, as on macOS.
 LOGGING = {
     "version": 1,
     "disable_existing_loggers": False,

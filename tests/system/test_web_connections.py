@@ -6,9 +6,11 @@ import resource
 import selectors
 import socket
 import subprocess
+import sys
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection, HTTPResponse
 
+import psutil
 import pytest
 from django.conf import settings
 from django.contrib.sessions.models import Session
@@ -143,3 +145,11 @@ def test_waiting_workers_keep_out_neither_operators_nor_other_sources(connect, c
 
     assert read_status(other) == 200
     assert {read_status(client) for client in clients} == {200, 429}
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="Only Linux forks the processes.")
+def test_web_process_is_forked_so_that_it_shares_the_loaded_code(port):
+    command = get_web_command(port)
+    (server,) = [child for child in psutil.Process().children() if child.cmdline() == command]
+
+    assert [child.cmdline() for child in server.children()] == [command]
