@@ -4,20 +4,21 @@ Queue tables are often empty when they are analyzed. The planner then expects on
 with a nested loop that takes quadratic time.
 """
 
+import logging
 from collections.abc import Callable
 from functools import partial
 
 from django.apps import apps
+from django.contrib.auth.models import User
 from django.core.management import call_command
 from django.test import override_settings
 
-from deadletters.audit.log import Actor
 from deadletters.base.filters import LetterFilter
 from deadletters.base.filters.selection import Matching
 from deadletters.groups import rollup
 from deadletters.letters import search_index
 from deadletters.letters.services.retention import delete_expired
-from deadletters.models import DeadLetter, RecoveryStatus, RunKind
+from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.recovery import services, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import MAX_IN_FLIGHT, Plan
@@ -47,7 +48,7 @@ def outdated_statistics(bench: Bench) -> None:
         "dead-letter": partial(drain, "wh_inbox"),
         "roll up groups": rollup.roll_up,
         "index": search_index.update_index,
-        "dispatch": dispatch_recovery,
+        "dispatch": partial(dispatch_recovery, count),
         "check timeouts": timeouts.sweep,
         "recover": partial(drain, "wh_inbox"),
         "add deltas": partial(execute, INSERT_DELTAS, count),  # The drainer has already rolled up its own.
@@ -56,6 +57,7 @@ def outdated_statistics(bench: Bench) -> None:
     }
     call_command("flush", interactive=False, verbosity=0)
     set_autovacuum(enabled=False)
+    logging.disable(logging.ERROR)
     try:
         current = {}
         for name, step in steps.items():
@@ -68,6 +70,7 @@ def outdated_statistics(bench: Bench) -> None:
             outdated = bench.report(f"{name}, outdated", "ms", [Sample(timed(step) * 1_000)])
             bench.check(f"{name}, outdated / current", outdated / current[name], at_most=3)
     finally:
+        logging.disable(logging.NOTSET)
         close_threads()
         set_autovacuum(enabled=True)
 
@@ -81,13 +84,12 @@ def send_burst(count: int) -> None:
     send_many([NewMessage(type=MESSAGE_TYPE, payload=work.build_payload(n), stream=str(n)) for n in range(count)])
 
 
-def dispatch_recovery() -> None:
-    services.start_automatic(
-        kind=RunKind.SCHEDULE,
-        scope=Matching(filters=LetterFilter(type=MESSAGE_TYPE)),
-        plan=Plan(canary=0, ramp=0, in_flight=MAX_IN_FLIGHT, stop_failures=None),
-        by=Actor(name="bench"),
-    )
+def dispatch_recovery(count: int) -> None:
+    user, _ = User.objects.get_or_create(username="bench", is_superuser=True)
+    run_id = services.prepare(user=user, scope=Matching(filters=LetterFilter(type=MESSAGE_TYPE, status="open")))
+    dispatch_runs(600)  # Selects the letters.
+    plan = Plan(canary=0, ramp=0, in_flight=MAX_IN_FLIGHT, stop_failures=None)
+    services.start(user=user, run_id=run_id, plan=plan, count=count)
     dispatch_runs(600)
 
 
