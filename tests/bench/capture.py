@@ -5,6 +5,7 @@ includes the worker's start. Inside the project, the same worker also runs the r
 Django, and the dashboard's web server and worker run beside it in every case of a comparison.
 """
 
+import math
 import re
 import sys
 import time
@@ -41,7 +42,7 @@ from tests.bench.letters import TABLES
 from tests.bench.subject_rules import use_rules
 from tests.bench.workers import Workers, celery_worker
 from tests.support.launcher import get_free_port, get_web_command, is_healthy
-from tests.support.notifications import check_alerts
+from tests.support.notifications import check_alerts, get_gist
 
 RULES = ("args[0].number", "arguments.payload.text", "headers.id", "headers.origin", "properties.correlation_id")
 TASKS = 2_000
@@ -199,7 +200,11 @@ def client_expired(bench: Bench) -> None:
     letters = DeadLetter.objects.filter(source_reason="expired").count()
     bench.check("letters", letters, at_least=count, at_most=count, unit="letters")
     bench.check("groups", FailureGroup.objects.count(), at_least=1, at_most=1, unit="groups")
-    bench.check("notifications", len(notifications), at_least=1, at_most=1, unit="notifications")
+    # An incident is announced once, and again whenever it has grown tenfold, to 100 letters or more.
+    events = [get_gist(notification.title)[1] for notification in notifications]
+    growths = events.count("Incident grew")
+    bench.check("notices of growth", growths, at_most=max(0, int(math.log10(count)) - 1), unit="notifications")
+    bench.check("other notifications", len(events) - growths, at_least=1, at_most=1, unit="notifications")
 
 
 def client_recovery(bench: Bench) -> None:
