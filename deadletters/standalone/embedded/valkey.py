@@ -30,6 +30,13 @@ SETTINGS = {
 }
 
 
+@dataclass(frozen=True, kw_only=True)
+class Status:
+    pid: int
+    is_loading: bool
+    """While the server loads its data, it answers INFO but refuses to read or write."""
+
+
 @dataclass(kw_only=True)
 class Valkey:
     """A Valkey server with persistence enabled. The caller must hold the data directory lock."""
@@ -67,7 +74,9 @@ class Valkey:
         deadline = time.monotonic() + START_TIMEOUT_SECONDS
         self.process = processes.start(self.command())
         # Compare the pids, so that a reply from another server on this socket does not count as a successful start.
-        while self._server_pid() != self.process.pid:
+        while (status := self._read_status()) != Status(pid=self.process.pid, is_loading=False):
+            if status and status.is_loading:  # A large backlog may take any time.
+                deadline = time.monotonic() + START_TIMEOUT_SECONDS
             if self.process.poll() is not None:
                 raise server_error("Valkey", tail(self.log, since=log_offset), self.log, self.paths.data)
             if time.monotonic() > deadline:
@@ -85,16 +94,17 @@ class Valkey:
 
     def _stop_orphan(self) -> None:
         """Stop a server that is left over from an earlier run and still listens on the socket."""
-        pid = self._server_pid()
-        if pid and processes.runs_in_directory(pid, self.paths.valkey):
-            processes.stop_pid(pid, STOP_SIGNALS)
+        status = self._read_status()
+        if status and processes.runs_in_directory(status.pid, self.paths.valkey):
+            processes.stop_pid(status.pid, STOP_SIGNALS)
 
-    def _server_pid(self) -> int | None:
-        """Return the pid of the server on the socket, or None if no server is ready."""
+    def _read_status(self) -> Status | None:
+        """Return the status of the server on the socket, or None if no server answers."""
         no_retry = Retry(NoBackoff(), 0)
         client = redis.Redis(unix_socket_path=str(self.paths.valkey_socket), socket_timeout=5, retry=no_retry)
         try:
-            return int(client.info("server")["process_id"])
+            info = client.info()
+            return Status(pid=int(info["process_id"]), is_loading=bool(info["loading"]))
         except redis.RedisError:
             return None
         finally:

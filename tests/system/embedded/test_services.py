@@ -19,6 +19,7 @@ from deadletters.standalone.embedded import processes
 from deadletters.standalone.embedded.exceptions import StartupError
 from deadletters.standalone.embedded.paths import DataPaths
 from deadletters.standalone.embedded.services import Services, create_services, lock_data_dir
+from deadletters.standalone.embedded.valkey import SETTINGS
 
 
 @contextmanager
@@ -192,6 +193,25 @@ def test_valkey_is_persistent_without_eviction(shared_tmp: Path) -> None:
     with running(shared_tmp / "data") as services, valkey(services) as client:
         names = "appendonly", "appendfsync", "maxmemory-policy", "port"
         assert [client.config_get(name)[name] for name in names] == ["yes", "everysec", "noeviction", "0"]
+
+
+@pytest.mark.slow
+def test_start_waits_until_valkey_has_loaded_its_data(shared_tmp: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with running(shared_tmp / "data") as services:
+        with valkey(services) as client, client.pipeline(transaction=False) as pipeline:
+            for number in range(30_000):
+                pipeline.rpush("backlog", number)
+            pipeline.execute()
+        services.valkey.stop()
+        # Loading now outlasts the timeout. Meanwhile Valkey answers INFO, and refuses most other commands.
+        monkeypatch.setitem(SETTINGS, "key-load-delay", "200")
+        monkeypatch.setattr("deadletters.standalone.embedded.valkey.START_TIMEOUT_SECONDS", 5)
+
+        services.valkey.start()
+
+        with valkey(services) as client:
+            assert client.info()["loading"] == 0
+            assert client.llen("backlog") == 30_000
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="requires root")
