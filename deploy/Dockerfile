@@ -2,7 +2,7 @@
 FROM python:3.15-slim AS build
 WORKDIR /src
 COPY requirements-run.lock .
-RUN python -m venv /opt/venv && /opt/venv/bin/pip install --no-cache-dir --require-hashes -r requirements-run.lock
+RUN python -m venv /opt/venv && /opt/venv/bin/pip install --no-cache-dir --no-deps --require-hashes -r requirements-run.lock
 # Further packages, such as the clients of Kafka and SQS: --build-arg EXTRA_PACKAGES="confluent-kafka boto3"
 ARG EXTRA_PACKAGES=""
 RUN if [ -n "$EXTRA_PACKAGES" ]; then /opt/venv/bin/pip install --no-cache-dir $EXTRA_PACKAGES; fi
