@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 else:
     _Admin = object
 
-_model_admins: "WeakKeyDictionary[FailuresMixin, None]" = WeakKeyDictionary()
+_model_admins: WeakKeyDictionary[FailuresMixin, None] = WeakKeyDictionary()
 """The instances of `FailuresMixin`, in the order of their registration. The dictionary serves as an ordered set."""
 
 
@@ -131,7 +131,7 @@ def get_admin_url(request: HttpRequest, subject_type: str, subject_id: str) -> s
     return ""
 
 
-def _get_id_field(model_admin: FailuresMixin) -> "Field[Any, Any] | None":
+def _get_id_field(model_admin: FailuresMixin) -> Field[Any, Any] | None:
     """Return the model field that `subject_id_field` names, or None if that is not a column of the model's table."""
     name = model_admin.subject_id_field
     with suppress(FieldDoesNotExist):

@@ -21,7 +21,7 @@ from queues.routers import list_app_labels
 __all__ = ["delivery_log", "groups", "letters", "policies", "register_models", "source_limits", "subjects"]
 
 
-def register_models(site: admin.AdminSite, *, base: "type[admin.ModelAdmin[Any]] | None" = None) -> None:
+def register_models(site: admin.AdminSite, *, base: type[admin.ModelAdmin[Any]] | None = None) -> None:
     """Add the admin pages of our installed apps to an admin site.
 
     Args:

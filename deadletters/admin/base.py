@@ -192,7 +192,7 @@ class TriageAdmin(ReadOnlyAdmin):
             heading: self.build_columns(fields) for heading, fields in self.readonly_fieldsets.items()
         }
 
-    def call_service(self, obj: Any, **kwargs: Any) -> "lazy.letter_services.ChangeSet":
+    def call_service(self, obj: Any, **kwargs: Any) -> lazy.letter_services.ChangeSet:
         """Call the model's triage service. `kwargs` are `user`, `changes`, `reason` and `row_version`."""
         raise NotImplementedError
 
@@ -266,7 +266,7 @@ class AuditedAdmin(ReadOnlyAdmin):
         immutable_fields: Columns that users can enter only when adding a row.
     """
 
-    form: "type[ModelForm[Any]]" = OptimisticLockForm
+    form: type[ModelForm[Any]] = OptimisticLockForm
     search_fields = ("id",)  # Django shows no search box without a field.
     searched_rows = COUNT_CAP
     audit_name = ""

@@ -146,7 +146,7 @@ class FailureGroupAdmin(TriageAdmin):
     def get_sources(self, obj: FailureGroup) -> list[str] | None:
         return counts.count_by_group([obj.pk])[obj.pk].sources
 
-    def call_service(self, obj: FailureGroup, **kwargs: Any) -> "lazy.letter_services.ChangeSet":
+    def call_service(self, obj: FailureGroup, **kwargs: Any) -> lazy.letter_services.ChangeSet:
         return lazy.group_services.change_group(group_id=obj.pk, **kwargs)
 
     def error(self, group: FailureGroup) -> str:

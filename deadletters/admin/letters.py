@@ -245,7 +245,7 @@ class DeadLetterAdmin(TriageAdmin):
         if arguments["text"] and is_note_only:
             lazy.note_services.add_note(**arguments)
 
-    def call_service(self, obj: DeadLetter, **kwargs: Any) -> "lazy.letter_services.ChangeSet":
+    def call_service(self, obj: DeadLetter, **kwargs: Any) -> lazy.letter_services.ChangeSet:
         action = kwargs["changes"].pop("action", "")
         return lazy.letter_services.change_letter(dead_letter_id=obj.pk, action=action, **kwargs)
 

@@ -387,7 +387,7 @@ class SourceKind(Enum):
     def is_trusted(self) -> bool:
         return self in (SourceKind.BROKER, SourceKind.WORKER)
 
-    def without_trust(self) -> "SourceKind":
+    def without_trust(self) -> SourceKind:
         """Return the equivalent kind that may change only the letters of its own source."""
         return {SourceKind.BROKER: SourceKind.BROKER_FILE, SourceKind.WORKER: SourceKind.REMOTE_WORKER}.get(self, self)
 

@@ -201,13 +201,13 @@ def join_columns(model: type[Model], *names: str) -> Expression:
     return Func(Value("\n"), *map(_cast_to_text, fields), function="concat_ws", output_field=TextField())
 
 
-def _cast_to_text(field: "Field[Any, Any]") -> Expression:
+def _cast_to_text(field: Field[Any, Any]) -> Expression:
     if field.get_internal_type() == "BinaryField":  # A cast would give hexadecimal digits.
         return Func(F(field.attname), Value("escape"), function="encode", output_field=TextField())
     return Cast(field.attname, TextField())
 
 
-def list_text_fields(model: type[Model]) -> "list[Field[Any, Any]]":
+def list_text_fields(model: type[Model]) -> list[Field[Any, Any]]:
     """Return the fields of a model that can contain a subject's ID."""
     return [field for field in model._meta.concrete_fields if field.get_internal_type() in _TEXT_FIELDS]
 

@@ -51,7 +51,7 @@ class Snapshot:
         self.group: FailureGroup = next(deserialized).object
 
     @classmethod
-    def take(cls, merged: FailureGroup, target: FailureGroup, merged_by: str) -> "Snapshot":
+    def take(cls, merged: FailureGroup, target: FailureGroup, merged_by: str) -> Snapshot:
         """Return the unsaved snapshot for merging `merged` into `target`."""
         data = {
             "group": _serialize(merged),
@@ -65,7 +65,7 @@ class Snapshot:
         self.data["group"] = _serialize(self.group)
         self.alias.save()
 
-    def contains(self, other: "Snapshot") -> bool:
+    def contains(self, other: Snapshot) -> bool:
         """Return True if the group of `other` had been merged into this group before this merge."""
         # A snapshot of version 0.8.0 can still list a group that has since been unmerged and merged again.
         return str(other.alias.pk) in self.data["aliases"] and other.alias.merged_at <= self.alias.merged_at

@@ -47,7 +47,7 @@ class PolicyScope(NamedTuple):
     failure_reason: int | None = None
 
     @classmethod
-    def of(cls, row: RecoveryPolicy | PolicyUpdateJob) -> "PolicyScope":
+    def of(cls, row: RecoveryPolicy | PolicyUpdateJob) -> PolicyScope:
         """Return the scope of a policy, or the scope that is stored in an update job."""
         if isinstance(row, RecoveryPolicy) and row.mode == PolicyMode.REPEAT:
             # A `REPEAT` policy also matches tasks whose worker crashed, although these have no error that the policy

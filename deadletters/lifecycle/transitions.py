@@ -72,13 +72,13 @@ class Cancellation:
     def __bool__(self) -> bool:
         return bool(self.withdrawn or self.too_late)
 
-    def __or__(self, other: "Cancellation") -> "Cancellation":
+    def __or__(self, other: Cancellation) -> Cancellation:
         """Combine two results. A letter that is withdrawn in either result does not count as too late."""
         withdrawn = self.withdrawn | other.withdrawn
         too_late = (self.too_late | other.too_late) - withdrawn
         return Cancellation(withdrawn, too_late, self.has_more or other.has_more)
 
-    def for_letter(self, dead_letter_id: UUID) -> "Cancellation":
+    def for_letter(self, dead_letter_id: UUID) -> Cancellation:
         return Cancellation(self.withdrawn & {dead_letter_id}, self.too_late & {dead_letter_id})
 
     def as_json(self) -> dict[str, int]:

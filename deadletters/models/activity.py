@@ -117,7 +117,7 @@ class OperatorActionManager(models.Manager["OperatorAction"]):
     copied from the `AuditText`.
     """
 
-    def get_queryset(self) -> models.QuerySet["OperatorAction"]:
+    def get_queryset(self) -> models.QuerySet[OperatorAction]:
         columns: dict[str, Any] = {
             "reason": Coalesce("text__reason", "fixed_reason"),
             "erased_at": F("text__erased_at"),

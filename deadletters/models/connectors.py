@@ -98,7 +98,7 @@ class TaskDeliveryQuerySet(models.QuerySet["TaskDelivery"]):
     def running(self) -> Self:
         return self.filter(record__isnull=False)
 
-    def unlocked(self) -> "TaskDeliveryQuerySet":
+    def unlocked(self) -> TaskDeliveryQuerySet:
         """Lock and return the deliveries that no other transaction has locked. Call this in a transaction.
 
         Locked rows are skipped, because waiting for an import that is changing them could deadlock.

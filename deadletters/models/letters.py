@@ -291,7 +291,7 @@ class DeadLetter(NamedRow):
     held_by_group = models.UUIDField(null=True)
     decided_at = models.DateTimeField(null=True)
     given_up_at = models.DateTimeField(null=True, editable=False)  # Set by a trigger when the status changes.
-    origin: "models.JSONField[Origin | None, Origin | None]" = models.JSONField(null=True, editable=False)
+    origin: models.JSONField[Origin | None, Origin | None] = models.JSONField(null=True, editable=False)
     redelivered_at = models.DateTimeField(null=True, editable=False)
     source_reason = models.TextField(null=True, editable=False)
     duplicate_of = models.UUIDField(null=True, editable=False)
@@ -587,7 +587,7 @@ class DeadLetter(NamedRow):
         return self.destination is not None or "unrecoverable_reason" not in self.origin
 
     @cached_property
-    def refused_token(self) -> "RecoveryToken | None":
+    def refused_token(self) -> RecoveryToken | None:
         """The `RecoveryToken` of the last recovery, if that recovery could not be sent or run. Otherwise None."""
         if self.origin is None or not self.recoveries_total:
             return None

@@ -407,11 +407,11 @@ class RecoveryRun(models.Model):
         return self.kind == RunKind.MANUAL and self.stop_reason == StopReason.CANARY_FAILED
 
     @cached_property
-    def last_canary(self) -> "RecoveryItem | None":
+    def last_canary(self) -> RecoveryItem | None:
         """The latest trial item (canary) sent since the run's gate closed. None while the gate is open."""
         return self.get_canaries().order_by("-sent_at").first() if self.is_gate_closed else None
 
-    def get_canaries(self) -> "models.QuerySet[RecoveryItem]":
+    def get_canaries(self) -> models.QuerySet[RecoveryItem]:
         """Return the trial items (canaries) that the run has sent since its gate closed.
 
         Call this only while `is_gate_closed` is True.

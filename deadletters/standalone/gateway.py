@@ -97,7 +97,7 @@ class Threads:
             async with asyncio.timeout_at(min(self.busy_since, queued_at) + YIELD_SECONDS):
                 await self.all_free.wait()
 
-    async def run[T](self, function: Callable[[], T], key: Hashable = None, *, yields_to: "Threads | None" = None) -> T:
+    async def run[T](self, function: Callable[[], T], key: Hashable = None, *, yields_to: Threads | None = None) -> T:
         """Wait for a free thread, run `function` in it and return the result.
 
         Args:
@@ -207,7 +207,7 @@ class Pool:
         threads: int,
         max_body_bytes: int,
         needs_token: bool = False,
-        yields_to: "Pool | None" = None,
+        yields_to: Pool | None = None,
     ) -> None:
         self.yields_to = yields_to
         self.application = application

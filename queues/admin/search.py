@@ -21,7 +21,7 @@ def split_words(term: str) -> list[str]:
     return term.replace("…", " ").replace("·", " ").casefold().split()
 
 
-def find_shown(model_admin: "ModelAdmin[Any]", request: HttpRequest, rows: Iterable[Model], term: str) -> list[object]:
+def find_shown(model_admin: ModelAdmin[Any], request: HttpRequest, rows: Iterable[Model], term: str) -> list[object]:
     """Return the primary keys of the rows whose cells contain every word of `term`. Times are not searched."""
     words = split_words(term)
     columns = model_admin.get_list_display(request)
@@ -33,7 +33,7 @@ def find_shown(model_admin: "ModelAdmin[Any]", request: HttpRequest, rows: Itera
     return keys
 
 
-def _get_cell_text(model_admin: "ModelAdmin[Any]", row: Model, column: Any) -> str:
+def _get_cell_text(model_admin: ModelAdmin[Any], row: Model, column: Any) -> str:
     if isinstance(getattr(row, getattr(column, "__name__", column), None), datetime):
         return ""
     field, _attribute, value = lookup_field(column, row, model_admin)

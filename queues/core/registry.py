@@ -370,7 +370,7 @@ class Registry:
         return types_by_name
 
     @contextmanager
-    def temporary(self) -> Iterator["Registry"]:
+    def temporary(self) -> Iterator[Registry]:
         """Undo all registrations that are made inside the block. For tests."""
         saved = {name: copy(value) for name, value in vars(self).items()}
         try:

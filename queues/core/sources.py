@@ -48,7 +48,7 @@ class Queue(NamedTuple):
         return self.source in SOURCES and (self.source == PERSPECTIVES) == bool(self.perspective)
 
     @classmethod
-    def named(cls, name: str) -> "Queue":
+    def named(cls, name: str) -> Queue:
         """Parse a queue name. This is the inverse of `name`."""
         source, colon, perspective = name.partition(":")
         return cls(source=source, perspective=perspective if colon else None)

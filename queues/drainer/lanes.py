@@ -46,7 +46,7 @@ class Lane:
     handler: Handler | None
     skipped_types: frozenset[str] = frozenset()
     due: deque[ClaimKind] = field(default_factory=deque)
-    ready: deque["Job"] = field(default_factory=deque)
+    ready: deque[Job] = field(default_factory=deque)
     workers: set[Future[object]] = field(default_factory=set)
     job_requests: deque[threading.Event] = field(default_factory=deque)
     seconds_per_message: float | None = None
@@ -109,7 +109,7 @@ class Claim:
     claimed_at: float
     start_by: float
     renew_at: float
-    jobs: set["Job"] = field(default_factory=set)
+    jobs: set[Job] = field(default_factory=set)
     is_abandoned: bool = False
 
 

@@ -26,7 +26,7 @@ class PauseKind(models.TextChoices):
 class QueuePauseManager(models.Manager["SourcePause"]):
     """A manager for the pauses of queues. It excludes the rows that pause the recovery of dead letters."""
 
-    def get_queryset(self) -> models.QuerySet["SourcePause"]:
+    def get_queryset(self) -> models.QuerySet[SourcePause]:
         return super().get_queryset().exclude(source=RECOVERY)
 
 

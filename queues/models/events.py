@@ -162,11 +162,11 @@ class Perspective(models.Model):
         return Queue(PERSPECTIVES, self.key)
 
     @property
-    def subscriptions(self) -> models.QuerySet["PerspectiveSubscription"]:
+    def subscriptions(self) -> models.QuerySet[PerspectiveSubscription]:
         return PerspectiveSubscription.objects.filter(perspective_name=self.key)
 
     @property
-    def cursors(self) -> models.QuerySet["PerspectiveCursor"]:
+    def cursors(self) -> models.QuerySet[PerspectiveCursor]:
         return PerspectiveCursor.objects.filter(perspective_name=self.key)
 
     @property

@@ -81,7 +81,7 @@ class CeleryWorker(threading.Thread):
         controller: Celery's `WorkController`, which has the worker's pool and broker connection.
     """
 
-    current: "CeleryWorker | None" = None
+    current: CeleryWorker | None = None
 
     def __init__(self, controller: Any) -> None:
         super().__init__(name="queues-heartbeat", daemon=True)

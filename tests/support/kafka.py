@@ -102,7 +102,7 @@ def run_java(
 
 
 @contextmanager
-def run_broker(directory: Path) -> Iterator["Broker"]:
+def run_broker(directory: Path) -> Iterator[Broker]:
     """Start a Kafka broker, and kill it afterwards. Without Java or the libraries, skip the test (fail in CI)."""
     broker = Broker(directory)
     try:

@@ -48,7 +48,7 @@ def acknowledgement(recovery: dict[str, Any], outcome: str = "published", **fiel
     return {"record_id": uuid4().hex, "kind": "acknowledgement", **ids, "outcome": outcome, **fields}
 
 
-def pass_time(seconds: float, *in_contact: "RemoteWorker") -> None:
+def pass_time(seconds: float, *in_contact: RemoteWorker) -> None:
     """Simulate that `seconds` have passed for remote workers and for the recoveries that wait in the outbox.
 
     The workers in `in_contact` count as having made requests all along. All other workers have been silent.

@@ -72,7 +72,7 @@ class FilterForm(forms.Form):
     size = ChoiceField({str(size): size for size in SIZES}, label=_("Page size"))
     after = TextField(label=_("Page"), max_length=MAX_NAME + MAX_TEXT)
 
-    def __init__(self, filter_class: type["ListFilter"], params: Mapping[str, Any]) -> None:
+    def __init__(self, filter_class: type[ListFilter], params: Mapping[str, Any]) -> None:
         self.filter_class = filter_class
         self.params: MultiValueDict[str, str] = MultiValueDict()
         for name in params:

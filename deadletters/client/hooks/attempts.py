@@ -108,7 +108,7 @@ _REASONS = {
     WorkerLostError: SourceReason.WORKER_LOST,
 }
 
-_current: ContextVar["Attempt | None"] = ContextVar("attempt", default=None)
+_current: ContextVar[Attempt | None] = ContextVar("attempt", default=None)
 
 
 @dataclass(frozen=True)
@@ -141,7 +141,7 @@ class Outcome:
     logged_warning: str = ""
 
     @classmethod
-    def from_error(cls, error: BaseException, *warnings: LetterWarning) -> "Outcome":
+    def from_error(cls, error: BaseException, *warnings: LetterWarning) -> Outcome:
         reason = next((_REASONS[base] for base in type(error).__mro__ if base in _REASONS), SourceReason.TASK_RAISED)
         if is_terminal(error):
             reason = SourceReason.TERMINAL
@@ -163,7 +163,7 @@ class Outcome:
         return json.dumps([self.state, failure, self.reason, self.warnings, self.error_classes])
 
     @classmethod
-    def load(cls, text: str) -> "Outcome":
+    def load(cls, text: str) -> Outcome:
         state, failure, reason, warnings, classes = json.loads(text)
         failure = failure and Failure.from_stored(*failure)
         warnings = [LetterWarning(code, sentence) for code, sentence in warnings]

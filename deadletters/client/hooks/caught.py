@@ -34,7 +34,7 @@ _MAX_MESSAGE_LENGTH = 2_000
 Stack = list[tuple[FrameType, int]]
 """Frames with their line numbers, outermost first."""
 
-current_errors: ContextVar["CaughtErrors | None"] = ContextVar("caught_errors", default=None)
+current_errors: ContextVar[CaughtErrors | None] = ContextVar("caught_errors", default=None)
 
 
 @dataclass

@@ -174,7 +174,7 @@ class Recovery(NamedTuple):
     error_digests: str = ""
 
     @classmethod
-    def from_headers(cls, headers: Mapping[str, Any], task_id: str | None) -> "Recovery | None":
+    def from_headers(cls, headers: Mapping[str, Any], task_id: str | None) -> Recovery | None:
         """Read the recovery from the headers of the task `task_id`.
 
         Return None if the headers have no recovery token, or if the token was only copied from another task.

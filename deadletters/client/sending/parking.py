@@ -69,7 +69,7 @@ class Parking:
         last_progress: The monotonic time at which the dashboard last stored a parked record.
     """
 
-    def __init__(self, capture: Capture, dashboard: "Dashboard", app: Celery) -> None:
+    def __init__(self, capture: Capture, dashboard: Dashboard, app: Celery) -> None:
         self.capture, self.spool, self.queue = capture, capture.spool, capture.parking_queue
         self.dashboard = dashboard
         self.app = app

@@ -154,7 +154,7 @@ class RemoteDashboard:
                 raise DashboardError(f"The spool cannot be used ({error}). Check the option spool_dir.") from error
         return True
 
-    def send_urgent(self, status: Status, deliveries: "Deliveries", seconds: float) -> bool:
+    def send_urgent(self, status: Status, deliveries: Deliveries, seconds: float) -> bool:
         def read_batches() -> Iterator[list[Record]]:
             # A task normally gets its "running" record once it has run for a while. If urgent records need a request
             # anyway, `early` adds the tasks that have only just started but are likely to run long. In a busy pool,

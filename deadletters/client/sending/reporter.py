@@ -111,7 +111,7 @@ class Dashboard(Protocol):
         Return True if all were sent, and False if the time ran out.
         """
 
-    def send_urgent(self, status: Status, deliveries: "Deliveries", seconds: float) -> bool:
+    def send_urgent(self, status: Status, deliveries: Deliveries, seconds: float) -> bool:
         """Send the urgent records, and copies of the long-running tasks in `deliveries`.
 
         An implementation can leave the urgent records to `send_records`. No further batch starts after `seconds`.
@@ -140,7 +140,7 @@ class Worker(Protocol):
 
     app: Celery
     hostname: str
-    deliveries: "Deliveries"
+    deliveries: Deliveries
     """Tracks the tasks in the pool, and finds lost tasks. Its `last_loss` is the monotonic time of the latest find."""
 
     def get_queues(self) -> Sequence[Queue]: ...

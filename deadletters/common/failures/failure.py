@@ -22,7 +22,7 @@ from deadletters.common.text import escape_controls, excerpt, excerpt_ends, safe
 
 _DICT_DESCRIPTOR = BaseException.__dict__["__dict__"]
 _CONTEXT_ATTRIBUTE = "__deadletters_attribution__"
-_active_contexts: ContextVar[tuple["_Context", ...]] = ContextVar("active_contexts", default=())
+_active_contexts: ContextVar[tuple[_Context, ...]] = ContextVar("active_contexts", default=())
 
 
 @dataclass(frozen=True)
@@ -127,7 +127,7 @@ class Failure:
         return tuple(subject.id for subject in self.subjects if subject.type == subject_type)
 
     @classmethod
-    def from_stored(cls, text: str | None, structure: Mapping[str, Any] | None) -> "Failure":
+    def from_stored(cls, text: str | None, structure: Mapping[str, Any] | None) -> Failure:
         """Rebuild a failure from the stored values of `text` and `structure()`. Malformed parts are ignored.
 
         The message is the text before the first Python traceback. In a text without a traceback, it is the first line.

@@ -70,7 +70,7 @@ class SourceReason(StrEnum):
 
     failure_reason: FailureReason
 
-    def __new__(cls, value: str, failure_reason: FailureReason = FailureReason.UNKNOWN) -> "SourceReason":
+    def __new__(cls, value: str, failure_reason: FailureReason = FailureReason.UNKNOWN) -> SourceReason:
         member = str.__new__(cls, value)
         member._value_ = value
         member.failure_reason = failure_reason

@@ -23,7 +23,7 @@ __all__ = ["CeleryConnector"]
 
 if not TYPE_CHECKING:  # Otherwise a type checker would accept any name.
 
-    def __getattr__(name: str) -> "type[CeleryConnector]":
+    def __getattr__(name: str) -> type[CeleryConnector]:
         """Import `CeleryConnector` lazily. It imports `connectors.importing`, which imports this package in turn."""
         if name != "CeleryConnector":
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -77,7 +77,7 @@ class _Usage(NamedTuple):
     size: int
     measured_at: float
 
-    def add(self, *tasks: RunningTask) -> "_Usage":
+    def add(self, *tasks: RunningTask) -> _Usage:
         return _Usage(self.records + len(tasks), self.size + sum(len(task.record) for task in tasks), self.measured_at)
 
     def is_within_limits(self) -> bool:

@@ -58,7 +58,7 @@ class TaskMessage(NamedTuple):
     linked_tasks: list[tuple[str, str]]
     is_checked: bool
 
-    def get_facts(self) -> "Origin":
+    def get_facts(self) -> Origin:
         """Return the facts about this task that are stored in its letter's `origin`."""
         facts: Origin = {}
         if self.linked_tasks:

@@ -174,7 +174,7 @@ def _identify_pager(url: str) -> Pager | None:
     return None
 
 
-def _load_service(url: str) -> "NotifyBase | None":
+def _load_service(url: str) -> NotifyBase | None:
     """Return Apprise's plugin object for `url`, or None if Apprise rejects the URL."""
     from apprise import Apprise  # An optional dependency, and slow to import.
 

@@ -78,14 +78,14 @@ class Operation:
 
     def __call__(self, method: Callable[..., Any]) -> Callable[..., HttpResponse]:
         @wraps(method)
-        def wrapper(view: "Endpoint", request: Request, **kwargs: Any) -> HttpResponse:
+        def wrapper(view: Endpoint, request: Request, **kwargs: Any) -> HttpResponse:
             return self._handle(method, view, request, kwargs)
 
         wrapper.operation = self  # type: ignore[attr-defined]
         return wrapper
 
     def _handle(
-        self, method: Callable[..., Any], view: "Endpoint", request: Request, kwargs: dict[str, Any]
+        self, method: Callable[..., Any], view: Endpoint, request: Request, kwargs: dict[str, Any]
     ) -> HttpResponse:
         """Check the permissions, the query string and the body of a request, and then call the view's method."""
         self._check_permissions(request)

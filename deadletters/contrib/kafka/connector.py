@@ -172,7 +172,7 @@ class KafkaConnector(BrokerConnector):
         reader.find_pending(self.queues, destinations)
         return reader
 
-    def _convert(self, record: "Message", pairs: Pairs | None, reader: Reader) -> ImportedMessage:
+    def _convert(self, record: Message, pairs: Pairs | None, reader: Reader) -> ImportedMessage:
         """Convert a dead-letter record to an `ImportedMessage`. `pairs` has its headers, or is None if unreadable."""
         topic = str(record.topic())
         warnings = [MAY_NOT_RETURN_WARNING]
@@ -245,7 +245,7 @@ class KafkaConnector(BrokerConnector):
             return replace(message, destination=None, route=None, unrecoverable_reason=reason, warnings=())
         return message
 
-    def _unwrap(self, record: "Message", pairs: Pairs) -> Reading:
+    def _unwrap(self, record: Message, pairs: Pairs) -> Reading:
         """Apply the `header_names` and `envelope_reader` options to a record, and return the result.
 
         If the record is an envelope around the original message, this also sets the original key and value on `record`.
@@ -399,7 +399,7 @@ class KafkaConnector(BrokerConnector):
 
 
 def _identify_original(
-    record: "Message", diagnosis: Diagnosis, headers: Mapping[str, Any], consumer: ListedConsumer | None
+    record: Message, diagnosis: Diagnosis, headers: Mapping[str, Any], consumer: ListedConsumer | None
 ) -> tuple[str, str] | None:
     """Return two strings, (identity, variant), that are the same for all dead-letter copies of one failed record.
 
@@ -434,7 +434,7 @@ def _warn_of_copies(messages: Sequence[ImportedMessage]) -> list[ImportedMessage
     ]
 
 
-def _build_properties(record: "Message", diagnosis: Diagnosis, *, is_recovery: bool) -> dict[str, Any]:
+def _build_properties(record: Message, diagnosis: Diagnosis, *, is_recovery: bool) -> dict[str, Any]:
     """Return the Kafka details to store with a letter, such as its key and position. None and False are omitted."""
     key = record.key()
     properties: dict[str, Any] = {
@@ -456,7 +456,7 @@ def _build_properties(record: "Message", diagnosis: Diagnosis, *, is_recovery: b
     return {name: value for name, value in properties.items() if value is not None and value is not False}
 
 
-def _choose_failure_time(record: "Message", diagnosis: Diagnosis, reader: Reader) -> datetime:
+def _choose_failure_time(record: Message, diagnosis: Diagnosis, reader: Reader) -> datetime:
     """Return the failure time to store for a record, and save it in the reader's cursor.
 
     Some frameworks set the record's timestamp to the time of the failure. For other records, the current time is used.

@@ -85,7 +85,7 @@ class Diagnosis:
     has_failure_time: bool = False
     is_reference: bool = False
 
-    def add(self, reading: Reading) -> "Diagnosis":
+    def add(self, reading: Reading) -> Diagnosis:
         """Return a copy with the error and origin from a custom format, which override those from framework headers.
 
         `reading` is the result of the connector's `header_names` and `envelope_reader` options. With a custom format,

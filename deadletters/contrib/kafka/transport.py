@@ -55,7 +55,7 @@ _MISSING_TOPIC = (KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError._UNKNOWN_TOPIC, K
 
 Headers = Sequence[tuple[str, str | bytes | None]]
 
-_producers: dict[tuple[int, str], "Producer"] = {}
+_producers: dict[tuple[int, str], Producer] = {}
 """Producers by (process id, configuration). A forked child must neither use nor destroy its parent's clients."""
 
 

@@ -59,7 +59,7 @@ class NoteHold:
     def __bool__(self) -> bool:
         return bool(self.held or self.recovering or self.forbidden)
 
-    def __add__(self, other: "NoteHold") -> "NoteHold":
+    def __add__(self, other: NoteHold) -> NoteHold:
         return NoteHold(
             held=self.held + other.held,
             recovering=self.recovering + other.recovering,

@@ -50,7 +50,7 @@ def fleet_outage(bench: Bench) -> None:
 
 
 @contextmanager
-def deploy(bench: Bench, full_size: int) -> Iterator["Run"]:
+def deploy(bench: Bench, full_size: int) -> Iterator[Run]:
     """Start a dashboard and its fleet. The logs and spools are kept if the block raises."""
     count, directory = max(bench.size(full_size), len(QUEUES)), Path(tempfile.mkdtemp(prefix="deadletters-fleet-"))
     print(f" {count:,} workers, {bench.web_servers} web server(s); logs in {directory}", flush=True)
@@ -73,7 +73,7 @@ def deploy(bench: Bench, full_size: int) -> Iterator["Run"]:
 class Meter:
     """Measures CPU time and requests, from its creation until `report`."""
 
-    def __init__(self, run: "Run") -> None:
+    def __init__(self, run: Run) -> None:
         self.run = run
         self.requests = Counter(run.fleet.call("count_requests"))
         self.time = time.monotonic()

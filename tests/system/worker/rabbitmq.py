@@ -34,7 +34,7 @@ def find_start_script(version: int) -> Path | None:
 
 
 @contextmanager
-def run_node(directory: Path, version: int) -> Iterator["Node"]:
+def run_node(directory: Path, version: int) -> Iterator[Node]:
     """Start a node. Skip the test if that version is not installed, except in CI."""
     script = find_start_script(version)
     if script is None:

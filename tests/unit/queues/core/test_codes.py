@@ -144,7 +144,7 @@ class BrokenResponse:
 class Anything:
     """Has every attribute, each of which has every attribute."""
 
-    def __getattr__(self, name: str) -> "Anything":
+    def __getattr__(self, name: str) -> Anything:
         return Anything()
 
 

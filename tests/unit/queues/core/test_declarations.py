@@ -219,7 +219,7 @@ def test_former_name_has_the_same_declaration():
 
 @dataclass
 class Undefined:
-    line: "Later"  # noqa: F821
+    line: Later  # noqa: F821
 
 
 @dataclass
