@@ -6,9 +6,10 @@ recoveries to send, and `Poller` records which.
 """
 
 from datetime import timedelta
-from typing import Self
+from typing import Any, Self
 
 from django.contrib.postgres.fields import ArrayField
+from django.core.checks import CheckMessage
 from django.db import models
 from django.db.models import F, Q
 from django.db.models.functions import Cast, Now
@@ -236,6 +237,11 @@ class SourceWorker(models.Model):
             models.Index(name="deadletters_workers_first_seen", fields=["source", "first_seen_at"]),
             models.Index(name="deadletters_workers_visibility", fields=["source", "visibility_timeout"]),
         ]
+
+    @classmethod
+    def check(cls, **kwargs: Any) -> list[CheckMessage]:
+        # Given a database, Django's check of a `GeneratedField` connects to it, so a worker could not start without it.
+        return super().check(**kwargs | {"databases": []})
 
 
 class Poller(models.Model):

@@ -1,7 +1,7 @@
 """Django system checks for the settings, the database and the Celery configuration that the queues need.
 
 The checks tagged `database` query the database, so a plain `check` skips them. `migrate` and `check --database default`
-run them.
+run them. No other check may connect, even if it is given `databases`, because a worker must start without a database.
 """
 
 import os
@@ -44,6 +44,9 @@ MIN_POSTGRESQL_VERSION = 15
 MAX_NAMES = 20
 """The maximum number of message types or destinations that one warning lists."""
 
+_STRICT_ISOLATION = (
+    "The default database uses an isolation level above READ COMMITTED, at which slow handlers always fail."
+)
 _MISSING_MESSAGES = {
     SubscriptionKind.PERSPECTIVE: "Events are queued for the perspective {name}, which this build lacks.",
     SubscriptionKind.EVENT_TYPE: "The perspective {name} subscribes to {type}, which this build does not apply.",
@@ -130,24 +133,28 @@ def check_database_settings(**_: Any) -> list[CheckMessage]:
 
 
 @register()
-def check_isolation_level(*, databases: Sequence[str] | None = None, **_: Any) -> list[CheckMessage]:
-    """Check that transactions use READ COMMITTED. If `databases` allows a query, also check PostgreSQL's default.
+def check_isolation_option(**_: Any) -> list[CheckMessage]:
+    """Check that the settings let transactions use READ COMMITTED.
 
     At a higher level, a handler's transaction cannot delete a message whose lease was renewed while the handler ran.
     Lowering the level for workers instead would silently remove a guarantee that the project's code may rely on.
     """
-    if connection.vendor != "postgresql":
-        return []
     option = connection.settings_dict["OPTIONS"].get("isolation_level")
-    default = fetch_value("SHOW default_transaction_isolation") if DEFAULT_DB_ALIAS in (databases or ()) else None
-    if option in (IsolationLevel.REPEATABLE_READ, IsolationLevel.SERIALIZABLE):
-        hint = 'Remove "isolation_level" from the OPTIONS of the default database.'
-    elif default in ("repeatable read", "serializable"):
-        hint = "Set default_transaction_isolation to 'read committed' for the role or the options of this connection."
-    else:
+    if connection.vendor != "postgresql" or option not in (IsolationLevel.REPEATABLE_READ, IsolationLevel.SERIALIZABLE):
         return []
-    message = "The default database uses an isolation level above READ COMMITTED, at which slow handlers always fail."
-    return [checks.Error(message, hint=hint, id="queues.E010")]
+    hint = 'Remove "isolation_level" from the OPTIONS of the default database.'
+    return [checks.Error(_STRICT_ISOLATION, hint=hint, id="queues.E010")]
+
+
+@register(checks.Tags.database)
+def check_default_isolation(*, databases: Sequence[str] | None = None, **_: Any) -> list[CheckMessage]:
+    """Check that PostgreSQL's default is READ COMMITTED. `check_isolation_option` gives the reason."""
+    if DEFAULT_DB_ALIAS not in (databases or ()) or connection.vendor != "postgresql":
+        return []
+    if fetch_value("SHOW default_transaction_isolation") not in ("repeatable read", "serializable"):
+        return []
+    hint = "Set default_transaction_isolation to 'read committed' for the role or the options of this connection."
+    return [checks.Error(_STRICT_ISOLATION, hint=hint, id="queues.E010")]
 
 
 @register(deploy=True)

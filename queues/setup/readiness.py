@@ -11,7 +11,7 @@ from django.db import DEFAULT_DB_ALIAS, Error, ProgrammingError, connection
 from psycopg.errors import InsufficientPrivilege
 
 from queues.logs import get_logger
-from queues.setup.checks import check_isolation_level
+from queues.setup.checks import check_default_isolation, check_isolation_option
 from queues.setup.migrating import OLD_DATABASE_ADVICE, describe_drift, is_old_database
 from queues.workers.connections import connect_for_short_queries
 
@@ -32,7 +32,7 @@ def find_problem() -> Problem | None:
     if connection.vendor != "postgresql":
         return None
     with connect_for_short_queries():
-        for message in check_isolation_level(databases=[DEFAULT_DB_ALIAS]):
+        for message in check_isolation_option() + check_default_isolation(databases=[DEFAULT_DB_ALIAS]):
             if not message.is_silenced():
                 return Problem(message.msg, message.hint or "")
         try:

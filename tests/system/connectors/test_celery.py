@@ -68,7 +68,6 @@ class Worker:
             "DEADLETTERS_CONFIG": str(directory / "config.toml"),
             "TEST_DIR": str(directory),
             "TMPDIR": str(directory),
-            "CELERY_SKIP_CHECKS": "1",
         }
         options = f"-Q {self.queue} -c 1 -I {__package__}.celery_tasks --without-mingle --without-gossip"
         self.log = directory / "worker.log"

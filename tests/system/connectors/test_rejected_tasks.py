@@ -50,7 +50,6 @@ def app(source, settings, tmp_path):
         "DJANGO_SETTINGS_MODULE": "settings",
         "PYTHONPATH": os.pathsep.join([str(tmp_path), str(ROOT)]),
         "DATABASE_URL": database_url(),
-        "CELERY_SKIP_CHECKS": "1",
         "TEST_DIR": str(tmp_path),
         "TEST_SETTINGS": json.dumps(config),
         "TMPDIR": str(tmp_path),

@@ -62,7 +62,6 @@ def route(settings, monkeypatch):
 
 
 def get_check_ids(**options):
-    options.setdefault("databases", [])  # By default, Django 6.1 lets checks query every database.
     messages = [
         message for message in run_checks(**options) if (message.id or "").startswith(("queues.", "deadletters."))
     ]
