@@ -13,16 +13,21 @@ import json
 import mmap
 import os
 import shutil
+import subprocess
+import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import IntEnum
+from functools import cache
 from pathlib import Path
 from uuid import UUID, uuid4
 
 from queues.core.dead_letters import MessageIdentity
 from queues.core.sources import Queue
 from queues.store.claims import ClaimedMessage, Lease
+
+MACOS_BOOT_ID_COMMAND = ("/usr/sbin/sysctl", "-n", "kern.bootsessionuuid")
 
 
 class State(IntEnum):
@@ -87,11 +92,14 @@ def _hex(value: UUID | None) -> str | None:
     return value.hex if value else None
 
 
+@cache
 def get_boot_id() -> str:
-    """Return a value that changes when the host restarts, or "" if the operating system is not Linux."""
+    """Return a value that changes when the host restarts, or "" if the operating system has none."""
     try:
+        if sys.platform == "darwin":
+            return subprocess.check_output(MACOS_BOOT_ID_COMMAND, text=True).strip()
         return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-    except OSError:
+    except OSError, subprocess.CalledProcessError:
         return ""
 
 

@@ -1,6 +1,8 @@
 """Attempts that must not be repeated: those of non-atomic handlers with one attempt, and connectors' recoveries."""
 
 from contextlib import suppress
+from functools import cache
+from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
@@ -207,6 +209,19 @@ def test_journal_from_before_a_restart_of_the_host_does_not_prove_a_recovery_uns
     drain_inline(OUTBOX)
 
     assert (connector.calls, count_warned()) == ([], 1)
+
+
+def test_restart_of_a_mac_is_noticed(monkeypatch, tmp_path):
+    def boot(session_id):
+        monkeypatch.setattr(crash_journal, "MACOS_BOOT_ID_COMMAND", ["echo", session_id])
+        monkeypatch.setattr(crash_journal, "get_boot_id", cache(crash_journal.get_boot_id.__wrapped__))
+
+    monkeypatch.setattr(crash_journal, "sys", SimpleNamespace(platform="darwin"))
+    boot("first-session")
+    with crash_journal.open_journal(tmp_path, uuid4()) as directory:
+        assert not crash_journal.is_from_earlier_boot(directory)
+        boot("second-session")
+        assert crash_journal.is_from_earlier_boot(directory)
 
 
 def test_journal_from_before_a_restart_of_the_host_does_not_prove_a_handler_uncalled(crash, monkeypatch):
