@@ -11,13 +11,12 @@ Tasks pile up in the broker while workers are stopped or busy. To clear them che
 would probably find nothing to do: it skips the work, and requests one task for a moment later instead.
 """
 
-import ctypes
-import mmap
 from collections.abc import Callable
 from functools import partial, wraps
 from typing import Any
 from uuid import NAMESPACE_URL, uuid5
 
+import django
 from celery import Task, shared_task
 from celery.signals import celeryd_after_setup, worker_process_shutdown, worker_ready
 from django.db import Error
@@ -45,7 +44,7 @@ from queues.models import CounterDelta
 from queues.perspectives import subscriptions
 from queues.setup import readiness
 from queues.store import counters, partitions
-from queues.workers import heartbeat, schedule, wakeups
+from queues.workers import heartbeat, schedule, shared_state, wakeups
 from queues.workers.connections import connect_for_short_queries
 
 log = get_logger(__name__)
@@ -55,9 +54,6 @@ TIME_LIMIT = 7 * 24 * 3600
 SEND_RETRY_DELAY_SECONDS = 10
 SEND_RETRY_FOR_SECONDS = 600
 
-_is_waiting = ctypes.c_bool.from_buffer(mmap.mmap(-1, 1))
-"""True while the worker's main process waits until the database is ready. The pool processes share this memory."""
-
 
 def queues_task(*, name: str) -> Callable[[Callable[..., None]], Any]:
     """Return a decorator that registers a Celery task, which a worker skips until the database is ready."""
@@ -65,7 +61,7 @@ def queues_task(*, name: str) -> Callable[[Callable[..., None]], Any]:
     def register(function: Callable[..., None]) -> Any:
         @wraps(function)
         def run_if_ready(*args: Any, **kwargs: Any) -> None:
-            if not _is_waiting.value:
+            if not shared_state.current.is_waiting.value:
                 function(*args, **kwargs)
 
         return shared_task(
@@ -154,13 +150,14 @@ def send(task: Task, message_type: str, payload: Any, stream: str | None = None)
     if task_id:  # A task's ID can be any text.
         message_id = as_uuid(str(task_id)) or uuid5(NAMESPACE_URL, f"queues.send/{task_id}")
     message = NewMessage(type=message_type, payload=payload, stream=stream, id=message_id)
-    inbox.send_rows([inbox.build_row(message, is_periodic=True)])
+    with connect_for_short_queries():  # Celery never replaces a broken connection in a spawned process.
+        inbox.send_rows([inbox.build_row(message, is_periodic=True)])
 
 
 @celeryd_after_setup.connect
 def check_database(**_: Any) -> None:
     """Check the database before the worker receives its first task."""
-    _is_waiting.value = not readiness.is_ready()
+    shared_state.current.is_waiting.value = not readiness.is_ready()
 
 
 @celeryd_after_setup.connect
@@ -175,16 +172,37 @@ def load_before_fork(**_: Any) -> None:
     classifiers()
 
 
+class _DjangoSetup:
+    """An object that sets Django up when it is unpickled."""
+
+    def __reduce__(self) -> tuple[Callable[[], None], tuple[()]]:
+        return django.setup, ()
+
+
+@celeryd_after_setup.connect
+def set_up_embedded_beat(instance: Any, **_: Any) -> None:
+    """Make the beat process of `celery worker --beat` set Django up if it is spawned, or it would lack our entries.
+
+    Celery sends no signal in that process before it loads the scheduler, but it does unpickle the process's attributes.
+    """
+    if instance.beat:
+        instance.beat.django_setup = _DjangoSetup()
+
+
 @worker_ready.connect
 def start_main_process_threads(**_: Any) -> None:
     """Start the heartbeat and monitoring threads of the worker's main process, once the database is ready."""
     worker = heartbeat.CeleryWorker.current
+    if worker is None:
+        return
+    worker.share_queues()  # A receiver of `celeryd_after_setup` may have changed them.
+    is_waiting = shared_state.current.is_waiting
 
     def start() -> None:
-        if worker is None or (_is_waiting.value and not readiness.wait_until_ready(worker.stopping)):
+        if is_waiting.value and not readiness.wait_until_ready(worker.stopping):
             return
         worker.start()
-        _is_waiting.value = False
+        is_waiting.value = False
         main_process.start_watching(worker.get_queues())
         create_partitions()
 

@@ -124,6 +124,7 @@ CELERY_TASK_TIME_LIMIT = DRAIN_SECONDS + HANDLER_SECONDS + 10
 CELERY_TASK_SERIALIZER = "json"
 CELERY_ACCEPT_CONTENT = ["json"]
 CELERY_WORKER_PREFETCH_MULTIPLIER = 1
+CELERY_WORKER_PROC_ALIVE_TIMEOUT = 60  # A spawned pool process has to load Django. The default allows it 4 seconds.
 # A drain can safely finish without the broker, because its claim on the messages is a lease in PostgreSQL.
 CELERY_WORKER_CANCEL_LONG_RUNNING_TASKS_ON_CONNECTION_LOSS = False
 CELERY_BROKER_CONNECTION_RETRY_ON_STARTUP = True

@@ -5,8 +5,6 @@ a process also polls while it drains messages (`drain_and_poll`) and while it wa
 (`_wait_for_periodic_jobs`).
 """
 
-import ctypes
-import mmap
 import threading
 import time
 from collections.abc import Collection, Iterator
@@ -22,21 +20,18 @@ from queues.conf import conf
 from queues.drainer.threads import get_threads
 from queues.logs import get_logger
 from queues.maintenance import due_messages, job_runner, periodic, redundant_wakeups
-from queues.workers import heartbeat, schedule, shutdown
+from queues.workers import schedule, shared_state, shutdown
 from queues.workers.connections import connect_for_short_queries
 from queues.workers.targets import get_source, list_celery_queues, list_targets
 
 log = get_logger(__name__)
 
-_looked_at = ctypes.c_double.from_buffer(mmap.mmap(-1, 8))
-"""The `time.monotonic()` value at which a task last began to look for due messages. A worker's processes share it."""
-
 
 def get_celery_queues(task: Task) -> set[str]:
-    """Return the Celery queues that the task's worker consumes. Outside a worker, return all of ours."""
+    """Return those of our Celery queues that the task's worker consumes. Outside a worker, return them all."""
     if _is_outside_worker(task):
         return set(list_celery_queues())
-    return set(task.app.amqp.queues.consume_from)
+    return shared_state.current.get_celery_queues()
 
 
 def _is_outside_worker(task: Task) -> bool:
@@ -62,7 +57,7 @@ def poll_if_due(task: Task) -> None:
 
 def has_task_looked_since(monotonic_time: float) -> bool:
     """Return True if a task of this worker has begun a poll or a drain since then. Both run the work they find."""
-    return _looked_at.value > monotonic_time
+    return shared_state.current.looked_at.value > monotonic_time
 
 
 @shutdown.defer_sigterm()
@@ -73,9 +68,8 @@ def drain_and_poll(target: str, celery_queues: Collection[str]) -> None:
     This function therefore does their work too. It drains the other targets of the worker's `celery_queues`, and a
     background thread polls for due messages and periodic jobs every second.
     """
-    started_at = _looked_at.value = time.monotonic()
+    started_at = shared_state.current.looked_at.value = time.monotonic()
     targets = list(dict.fromkeys([target, *list_targets(celery_queues)]))
-    worker = heartbeat.CeleryWorker.current
     has_ended = threading.Event()
 
     def poll_while_busy() -> None:
@@ -90,7 +84,7 @@ def drain_and_poll(target: str, celery_queues: Collection[str]) -> None:
             seconds=conf().drain_seconds,
             should_stop=shutdown.is_requested,
             on_backlog=due_messages.wake,  # Asks for another drain if more is due than this process can start.
-            max_memory_kb=worker.max_memory_kb if worker else None,
+            max_memory_kb=shared_state.current.max_memory_kb,
         )
     finally:
         has_ended.set()
@@ -115,7 +109,7 @@ def _poll_and_run(task: Task, first: periodic.PeriodicJob | None = None) -> None
     The poll's wake-ups are not enough, because the broker may give them to a worker that lacks the handler. The drain
     comes last, so that a periodic job that keeps crashing does not run beside handlers.
     """
-    _looked_at.value = time.monotonic()
+    shared_state.current.looked_at.value = time.monotonic()
     celery_queues = get_celery_queues(task)
     due_targets = _poll(celery_queues, first=first).intersection(list_targets(celery_queues))
     _wait_for_periodic_jobs(celery_queues)

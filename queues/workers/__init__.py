@@ -6,6 +6,7 @@
 - `heartbeat` reports which workers are alive, and which handlers they have.
 - `connections` divides a process's database connections, and `capacity` warns if they are too many or too few.
 - `circuits` suspends publishing to a destination that is down.
+- `shared_state` tells a pool process about its worker.
 - `shutdown` lets running handlers finish when a worker stops.
 
 Terms:

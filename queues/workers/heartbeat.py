@@ -41,7 +41,7 @@ from functools import cache
 from typing import Any
 from uuid import UUID, uuid7
 
-from celery.concurrency import prefork
+from celery.concurrency import get_implementation, prefork
 from celery.signals import worker_init, worker_shutdown
 from celery.worker import state
 from django.db import Error
@@ -55,7 +55,7 @@ from queues.logs import get_logger
 from queues.models import ServiceInstance
 from queues.store import workers
 from queues.store.workers import Build, RunningMessage
-from queues.workers import targets
+from queues.workers import shared_state, targets
 from queues.workers.connections import MAIN_PROCESS_FALLBACK_SECONDS, connect_for_short_queries
 
 log = get_logger(__name__)
@@ -77,7 +77,7 @@ class CeleryWorker(threading.Thread):
     """A thread in a Celery worker's main process that sends the worker's heartbeats.
 
     Attributes:
-        current: The instance for this worker, or None outside a Celery worker. Forked pool processes inherit it.
+        current: The instance for this worker, or None outside a Celery worker. Pool processes use `shared_state`.
         controller: Celery's `WorkController`, which has the worker's pool and broker connection.
     """
 
@@ -93,6 +93,7 @@ class CeleryWorker(threading.Thread):
         wait_seconds = 0.0  # The first heartbeat is sent at once.
         while not self.stopping.wait(wait_seconds):
             wait_seconds = conf().instance_timeout_seconds / 3  # One missed heartbeat must not cause a timeout.
+            self.share_queues()  # `celery control add_consumer` may have changed them.
             try:
                 with connect_for_short_queries(fallback_seconds=MAIN_PROCESS_FALLBACK_SECONDS):
                     self.beat()
@@ -103,16 +104,13 @@ class CeleryWorker(threading.Thread):
                 workers.mark_stopped(self.id)
 
     @property
-    def child_processes(self) -> int:
-        """The maximum number of pool processes, or 0 if the pool runs its tasks in the main process."""
-        if not issubclass(self.controller.pool_cls, prefork.TaskPool):
-            return 0
-        return int(self.controller.max_concurrency or self.controller.concurrency)
+    def has_pool_processes(self) -> bool:
+        return issubclass(get_implementation(self.controller.pool_cls), prefork.TaskPool)
 
     @property
-    def max_memory_kb(self) -> int | None:
-        """The memory above which Celery replaces a pool process, from the command line or the settings."""
-        return self.controller.max_memory_per_child if self.child_processes else None
+    def child_processes(self) -> int:
+        """The maximum number of pool processes, or 0 if the pool runs its tasks in the main process."""
+        return int(self.controller.max_concurrency or self.controller.concurrency) if self.has_pool_processes else 0
 
     @property
     def is_busy(self) -> bool:
@@ -125,6 +123,10 @@ class CeleryWorker(threading.Thread):
     def get_queues(self) -> set[str]:
         """Return the Celery queues of the CELERY_QUEUES setting and of the handlers that this worker consumes."""
         return set(self.controller.app.amqp.queues.consume_from) & set(targets.list_celery_queues())
+
+    def share_queues(self) -> None:
+        """Tell the pool processes which Celery queues this worker consumes now."""
+        shared_state.current.set_celery_queues(self.controller.app.amqp.queues.consume_from)
 
     def beat(self) -> None:
         """Save a heartbeat for this Celery worker. A worker that consumes none of our Celery queues saves nothing."""
@@ -146,11 +148,15 @@ class CeleryWorker(threading.Thread):
 
 @worker_init.connect  # type: ignore[untyped-decorator]
 def identify_celery_worker(sender: Any, **_: Any) -> None:
-    # Without -Q, Celery 5.5 counts every queue that the app has sent to as consumed. Selecting the queues that the
-    # worker starts with stops that, and still lets `add_consumer` and `cancel_consumer` change them.
-    queues = sender.app.amqp.queues
-    queues.select(list(queues.consume_from))
-    CeleryWorker.current = CeleryWorker(sender)
+    worker = CeleryWorker.current = CeleryWorker(sender)
+    shared_state.create(
+        sender.app,
+        worker_id=worker.id,
+        celery_queues=targets.list_celery_queues(),
+        has_pool_processes=worker.has_pool_processes,
+        max_memory_kb=sender.max_memory_per_child,
+    )
+    worker.share_queues()
 
 
 @worker_shutdown.connect  # type: ignore[untyped-decorator]
@@ -174,8 +180,8 @@ def beat(
         running: A long-running message to report, if any.
     """
     metadata = {**_describe_handlers(), "draining": draining, "sources": list(own_targets)}
-    if CeleryWorker.current:
-        metadata["worker"] = str(CeleryWorker.current.id)
+    if worker_id := shared_state.current.worker_id:
+        metadata["worker"] = str(worker_id)
     workers.save_heartbeat(get_instance_id(), metadata, running)
 
 

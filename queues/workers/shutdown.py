@@ -1,11 +1,9 @@
 """Let the processes in a Celery worker's pool stop gracefully when the worker shuts down.
 
 A drain task runs many messages, so it must learn of a shutdown in order to stop early. Celery tells only its main
-process. That process therefore sets a flag in shared memory, which the pool processes read with `is_requested`.
+process. That process therefore sets a flag in `shared_state`, which the pool processes read with `is_requested`.
 """
 
-import ctypes
-import mmap
 import signal
 import threading
 import time
@@ -17,20 +15,18 @@ from typing import Any
 from billiard.process import current_process
 from celery.signals import worker_shutting_down
 
+from queues.workers import shared_state
+
 SIGNAL_GAP_SECONDS = 2
 """If the main process and a pool process get SIGTERM within this time, assume that it was sent to the whole worker."""
 
-# Shared memory, allocated before the pool is forked.
-_is_requested = ctypes.c_bool.from_buffer(mmap.mmap(-1, 1))
-_sigterm_at = ctypes.c_double.from_buffer(mmap.mmap(-1, 8))
-"""The `time.monotonic()` value at which the main process last started a warm shutdown because of SIGTERM."""
 _is_signalled = threading.Event()
-"""Set if this process has received SIGTERM during its current task. Unlike the values above, it is not shared."""
+"""Set if this process has received SIGTERM during its current task."""
 
 
 def is_requested() -> bool:
     """Return True if this process must not start any more work."""
-    return _is_requested.value or _is_signalled.is_set()
+    return shared_state.current.is_stopping.value or _is_signalled.is_set()
 
 
 @worker_shutting_down.connect
@@ -39,9 +35,9 @@ def request_shutdown(*, sig: str = "", how: str = "", **_: Any) -> None:
 
     `sig` is the name of the signal, and `how` is Celery's kind of shutdown: "Warm" or "Cold".
     """
-    _is_requested.value = True
+    shared_state.current.is_stopping.value = True
     if (sig, how) == ("SIGTERM", "Warm"):
-        _sigterm_at.value = time.monotonic()
+        shared_state.current.sigterm_at.value = time.monotonic()
 
 
 @contextmanager
@@ -70,7 +66,7 @@ def defer_sigterm() -> Iterator[None]:
         received_at = time.monotonic()
         earliest_shutdown = received_at - SIGNAL_GAP_SECONDS
         deadline = received_at + SIGNAL_GAP_SECONDS
-        while _sigterm_at.value < earliest_shutdown:  # The main process has not reported a recent SIGTERM.
+        while shared_state.current.sigterm_at.value < earliest_shutdown:  # The main process has not reported SIGTERM.
             if time.monotonic() > deadline:
                 previous(number, frame)
                 return

@@ -2,7 +2,9 @@
 
 import pytest
 
+from tests.support.launcher import get_free_port
 from tests.support.workers import eventually
+from tests.system.host.conftest import OPTIONAL_APPS
 
 pytestmark = pytest.mark.slow
 
@@ -65,3 +67,19 @@ def test_command_waits_until_an_empty_database_is_migrated(new_host, command):
     eventually(lambda: "database_" in read_output(new_host), "the command has found the database unusable")
 
     migrate_and_deliver(new_host, "`manage.py migrate`")
+
+
+@pytest.mark.parametrize("start_method", ["fork", "spawn"])
+def test_worker_starts_and_check_passes_without_a_database(host, start_method):
+    host.append("shop/tasks.py", TASKS)
+    host.append("mysite/settings.py", OPTIONAL_APPS)
+    host.append("mysite/settings.py", f"DATABASES['default'] |= {{'HOST': '127.0.0.1', 'PORT': {get_free_port()}}}")
+    host.append("mysite/settings.py", f"CELERY_WORKER_POOL_START_METHOD = {start_method!r}")
+    host.manage("check")
+
+    host.start("celery", "-A", "mysite", "worker", "--queues=inbox")
+    host.evaluate(SEND_TASKS)
+
+    eventually(lambda: "pong" in read_output(host), "the project's own task has run")
+    assert read_output(host).count("The database is unavailable") == 1
+    assert "raised unexpected" not in read_output(host)

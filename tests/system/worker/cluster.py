@@ -79,11 +79,24 @@ class Cluster(Shop):
         eventually(lambda: not self.get_queued(payloads), "every message is deleted")
         assert self.get_effects(payloads) == sorted(payloads)
 
+    def wait_for_periodic_jobs(self) -> None:
+        """Make all periodic jobs due, and wait until they have succeeded."""
+        eventually(lambda: self.execute("SELECT 1 FROM queues_due_work WHERE name <> 'tick'"), "the jobs are known")
+        self.execute("UPDATE queues_due_work SET due_at = now(), succeeded_at = NULL WHERE name <> 'tick'")
+        statement = "SELECT name FROM queues_due_work WHERE succeeded_at IS NULL"
+        eventually(lambda: not self.execute(statement), "the periodic jobs have run")
+
     def start_worker(
-        self, pool: str = "prefork", *, queues: str = QUEUES, options: Sequence[str] = (), **environment: str
+        self,
+        pool: str = "prefork",
+        *,
+        queues: str = QUEUES,
+        processes: int = PROCESSES,
+        options: Sequence[str] = (),
+        **environment: str,
     ) -> None:
         self.worker = self.start(
-            *CELERY, *WORKER, "--concurrency", str(PROCESSES), "--pool", pool, "-Q", queues, *options, **environment
+            *CELERY, *WORKER, "--concurrency", str(processes), "--pool", pool, "-Q", queues, *options, **environment
         )
         eventually(lambda: " ready." in self.log(self.worker), "the worker is ready")
 

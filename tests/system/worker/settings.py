@@ -18,3 +18,4 @@ QUEUES = {
 }
 if "TEST_CONNECTORS" in os.environ:
     DEADLETTERS = {**base.DEADLETTERS, "CONNECTORS": json.loads(os.environ["TEST_CONNECTORS"])}
+CELERY_WORKER_POOL_START_METHOD = os.environ.get("TEST_START_METHOD", "fork")

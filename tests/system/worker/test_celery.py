@@ -58,13 +58,6 @@ def stopped_cluster(shared_cluster):
     shared_cluster.kill_worker()
 
 
-def wait_for_all_work(cluster):
-    """Make all periodic work due, and wait until it has succeeded."""
-    cluster.execute("UPDATE queues_due_work SET due_at = now(), succeeded_at = NULL WHERE name <> 'tick'")
-    statement = "SELECT name FROM queues_due_work WHERE succeeded_at IS NULL"
-    eventually(lambda: not cluster.execute(statement), "the periodic work has run")
-
-
 def insert_without_wakeup(cluster):
     payloads = unique_payloads(1)
     cluster.execute(
@@ -162,10 +155,10 @@ def test_poll_continues_if_no_worker_receives_the_ticks(stopped_cluster):
 def test_periodic_work_runs_in_a_single_process_that_is_replaced_after_each_task(stopped_cluster):
     cluster = stopped_cluster
     cluster.start_worker(options=["--concurrency=1", "--max-tasks-per-child=1"])
-    wait_for_all_work(cluster)
+    cluster.wait_for_periodic_jobs()
 
     payload = start_at_gate(cluster)
-    wait_for_all_work(cluster)
+    cluster.wait_for_periodic_jobs()
 
     cluster.gate.touch()
     cluster.assert_handled_once([payload])
@@ -212,7 +205,7 @@ def test_other_work_continues_while_slow_messages_occupy_every_process(cluster):
     cluster.run_python(DEAD_LETTER_AND_RECOVER.format(payloads=recovered, rate=1))
 
     cluster.assert_handled_once([published, *recovered])
-    wait_for_all_work(cluster)
+    cluster.wait_for_periodic_jobs()
     cluster.gate.touch()
     cluster.assert_handled_once(slow)
 

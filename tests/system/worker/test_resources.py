@@ -77,12 +77,13 @@ def test_worker_without_pool_processes_shares_one_limit_and_ignores_the_memory_l
     assert log.count("drained") < len(payloads) / 2
 
 
-@pytest.mark.essential
-def test_process_with_a_leaking_handler_is_replaced_near_the_memory_limit(cluster):
+@pytest.mark.parametrize("start_method", [pytest.param("fork", marks=pytest.mark.essential), "spawn"])
+def test_process_with_a_leaking_handler_is_replaced_near_the_memory_limit(cluster, start_method):
+    (cluster.directory / "memory").unlink(missing_ok=True)
     payloads = unique_payloads(400)
     cluster.send("test.Leak", *payloads)
 
-    cluster.start_worker(options=["--max-memory-per-child", str(MEMORY_LIMIT_KB)])
+    cluster.start_worker(options=["--max-memory-per-child", str(MEMORY_LIMIT_KB)], TEST_START_METHOD=start_method)
 
     cluster.assert_handled_once(payloads)
     peak_by_process = dict(line.split() for line in (cluster.directory / "memory").read_text().splitlines())

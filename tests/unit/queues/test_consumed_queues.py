@@ -7,24 +7,18 @@ from celery.app.amqp import Queues
 from kombu import Queue
 
 from queues import handles
-from queues.workers import heartbeat
+from queues.workers import heartbeat, shared_state
 
 
-class OldQueues(Queues):
-    """Celery 5.5's queues, all of which count as consumed until some are selected."""
-
-    @property
-    def consume_from(self):
-        return self if self._consume_from is None else self._consume_from
-
-
-@pytest.fixture(params=[Queues, OldQueues])
-def queues(request, handlers, monkeypatch):
+@pytest.fixture
+def queues(handlers, monkeypatch):
     """The queues of a worker that has started without -Q."""
     handles("test.Report", celery_queue="reports")(lambda message: None)
-    queues = request.param([Queue("inbox")])
+    queues = Queues([Queue("inbox")])
     monkeypatch.setattr(heartbeat.CeleryWorker, "current", None)
-    heartbeat.identify_celery_worker(SimpleNamespace(app=SimpleNamespace(amqp=SimpleNamespace(queues=queues))))
+    monkeypatch.setattr(shared_state, "current", shared_state.WorkerState())
+    app = SimpleNamespace(conf={}, amqp=SimpleNamespace(queues=queues))
+    heartbeat.identify_celery_worker(SimpleNamespace(app=app, pool_cls="solo", max_memory_per_child=None))
     return queues
 
 

@@ -3,12 +3,12 @@
 import math
 import time
 from collections import Counter
+from ctypes import c_bool, c_double
 from datetime import timedelta
 from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
-from celery import current_app
 from django.core.exceptions import ImproperlyConfigured
 from django.db.models import F
 from django.db.models.functions import Now
@@ -29,7 +29,7 @@ from queues.models import (
     SourcePause,
 )
 from queues.perspectives import subscribe
-from queues.workers import heartbeat, wakeups
+from queues.workers import heartbeat, shared_state, wakeups
 from tests.support.queued import create_worker
 
 pytestmark = pytest.mark.django_db
@@ -188,7 +188,8 @@ def receive_tick(monkeypatch):
     monkeypatch.setattr("queues.maintenance.periodic.find_due", lambda *_, **__: [])
 
     def receive(*celery_queues):
-        monkeypatch.setattr(type(current_app.amqp.queues), "consume_from", dict.fromkeys(celery_queues))
+        state = shared_state.WorkerState(is_consuming={name: c_bool(True) for name in celery_queues})
+        monkeypatch.setattr(shared_state, "current", state)
         tasks.tick.push_request(called_directly=False)
         try:
             tasks.tick.run()
@@ -229,7 +230,7 @@ def worker(monkeypatch, configure):
     """An idle Celery worker, whose main process does not wait between two polls."""
     configure(POLL_INTERVAL_SECONDS=600)
     monkeypatch.setattr(main_process.time, "sleep", lambda seconds: None)
-    monkeypatch.setattr(poller, "_looked_at", SimpleNamespace(value=-math.inf))
+    monkeypatch.setattr(shared_state, "current", shared_state.WorkerState(looked_at=c_double(-math.inf)))
     monkeypatch.setattr(heartbeat.CeleryWorker, "current", SimpleNamespace(is_busy=False))
     return heartbeat.CeleryWorker.current
 
@@ -247,7 +248,7 @@ def test_idle_worker_wakes_every_consumer_if_one_wakeup_was_not_enough(sent, wor
 
 def test_worker_that_a_wakeup_has_reached_sends_no_more_although_messages_stay_due(sent, worker, monkeypatch):
     monkeypatch.setattr(
-        main_process.time, "sleep", lambda seconds: setattr(poller._looked_at, "value", time.monotonic())
+        main_process.time, "sleep", lambda seconds: setattr(shared_state.current.looked_at, "value", time.monotonic())
     )
     send("test.Known", 1)
 

@@ -1,10 +1,10 @@
 """A handler's `celery_queue` decides which workers run its type, and which of them are woken."""
 
 from collections import Counter
+from ctypes import c_bool
 from datetime import timedelta
 
 import pytest
-from celery import current_app
 from django.core.management import call_command
 from django.db.models.functions import Now
 
@@ -16,7 +16,7 @@ from queues.core.sources import INBOX, OUTBOX
 from queues.drainer.threads import close_threads
 from queues.maintenance import due_messages, main_process, redundant_wakeups
 from queues.models import InboxMessage, ServiceInstance
-from queues.workers import targets
+from queues.workers import shared_state, targets
 from tests.support.draining import drain
 from tests.support.host_project import read_guide_block
 
@@ -49,7 +49,8 @@ def wake_worker(monkeypatch):
     monkeypatch.setattr("queues.maintenance.periodic.find_due", lambda *_, **__: [])
 
     def wake(target, *celery_queues):
-        monkeypatch.setattr(type(current_app.amqp.queues), "consume_from", dict.fromkeys(celery_queues))
+        state = shared_state.WorkerState(is_consuming={name: c_bool(True) for name in celery_queues})
+        monkeypatch.setattr(shared_state, "current", state)
         tasks.drain.push_request(called_directly=False)
         try:
             tasks.drain.run(target)

@@ -1,9 +1,10 @@
-"""An ordinary Celery task, for a worker that the project shares with the queues."""
+"""Ordinary Celery tasks, for a worker that the project shares with the queues."""
 
 import time
 
 from celery import shared_task
 
+import queues
 from tests.system.worker.shop.handlers import get_path, wait_for_gate
 
 
@@ -13,3 +14,13 @@ def work(payload):
         file.write(f"task {payload}\n")
     wait_for_gate()
     time.sleep(0.2)
+
+
+@shared_task(name="shop.send")
+def send(message_type, payload):
+    queues.send(message_type, payload)
+
+
+@shared_task(name="shop.start_send")
+def start_send(message_type, payload):
+    send.delay(message_type, payload)
