@@ -25,7 +25,7 @@ jobs:
     outputs:
       steps: ${{ steps.list.outputs.steps }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - name: List the steps of the gate
@@ -55,15 +55,15 @@ jobs:
           apt-get install -y -qq --no-install-recommends \
             bzip2 ca-certificates git make postgresql procps
           git config --system --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # The version number and the tests of old clients need the history.
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
           micromamba-binary-path: /usr/local/bin/micromamba
-      - uses: actions/setup-java@v5
+      - uses: actions/setup-java@v6
         if: matrix.step == 'kafka'
         with:
           distribution: temurin
@@ -88,10 +88,10 @@ jobs:
       matrix:
         lock: [requirements-run.lock, requirements-uv.lock, requirements.lock]
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
           python-version: "3.15"
       - name: Check the locked packages for known vulnerabilities

@@ -14,10 +14,10 @@ jobs:
     permissions:
       contents: read
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
           python-version: "3.15"
       - name: Build and check the distributions
@@ -27,7 +27,7 @@ jobs:
           version=${GITHUB_REF_NAME#v}
           ls dist/deadletters/deadletters-"$version"{.tar.gz,-py3-none-any.whl}
           ls dist/deadletters-client/deadletters_client-"$version"{.tar.gz,-py3-none-any.whl}
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: dist
           path: dist/
@@ -46,7 +46,7 @@ jobs:
     permissions:
       id-token: write
     steps:
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           name: dist
           path: dist/
