@@ -41,9 +41,6 @@ The subpackages define the other terms:
 - `workers`: role, target.
 """
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Any
-
 from deadletters.common.failures.failure import Failure, Subject, attribute, attributed, attribution, detail
 from queues.core.encoding import PayloadEncoder
 from queues.core.exceptions import InvalidMessage, VersionConflict
@@ -52,26 +49,10 @@ from queues.core.messages import Message, MessageType, NewMessage
 from queues.core.outcomes import Delay, Terminal
 from queues.core.registry import handles, on_dead_letter, projects, rename_type
 
-if TYPE_CHECKING:
-    from queues.inbox import Receipt, asend, cancel, send, send_many
-    from queues.outbox import apublish, publish
-    from queues.perspectives import Appended, EventStream, append_event, read_stream
-
-# These names are imported on first use. Their modules import models, which Django cannot load yet when it imports this
-# package as an installed app.
-_MODULE_BY_NAME = {
-    "Appended": "queues.perspectives",
-    "EventStream": "queues.perspectives",
-    "Receipt": "queues.inbox",
-    "append_event": "queues.perspectives",
-    "apublish": "queues.outbox",
-    "asend": "queues.inbox",
-    "cancel": "queues.inbox",
-    "publish": "queues.outbox",
-    "read_stream": "queues.perspectives",
-    "send": "queues.inbox",
-    "send_many": "queues.inbox",
-}
+# These modules import models, which Django cannot load yet when it imports this package as an installed app.
+lazy from queues.inbox import Receipt, asend, cancel, send, send_many
+lazy from queues.outbox import apublish, publish
+lazy from queues.perspectives import Appended, EventStream, append_event, read_stream
 
 __all__ = [
     "Appended",
@@ -105,11 +86,3 @@ __all__ = [
     "send",
     "send_many",
 ]
-
-
-if not TYPE_CHECKING:  # A type checker that saw `__getattr__` would accept any name, even a misspelt one.
-
-    def __getattr__(name: str) -> Any:
-        if name not in _MODULE_BY_NAME:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return getattr(import_module(_MODULE_BY_NAME[name]), name)

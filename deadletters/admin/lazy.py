@@ -3,43 +3,20 @@
 Every process imports the admin when Django starts, and these modules would bring most of the dashboard with them.
 """
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    from deadletters.groups import services as group_services
-    from deadletters.groups.queries import listing as group_listing
-    from deadletters.letters import descriptions, search_index
-    from deadletters.letters import services as letter_services
-    from deadletters.letters.queries import rows as letter_rows
-    from deadletters.letters.queries import sources, text_search
-    from deadletters.live_queues import pauses as pause_services
-    from deadletters.notes import services as note_services
-    from deadletters.recovery.policies import forms as policy_forms
-    from deadletters.recovery.policies import preview as policy_preview
-    from deadletters.recovery.policies import services as policy_services
-    from deadletters.subjects import fields as subject_fields
-    from deadletters.subjects import holds as subject_holds
-    from deadletters.subjects import listing as subject_listing
-
-_MODULE_BY_NAME = {
-    "descriptions": "deadletters.letters.descriptions",
-    "group_listing": "deadletters.groups.queries.listing",
-    "group_services": "deadletters.groups.services",
-    "letter_rows": "deadletters.letters.queries.rows",
-    "letter_services": "deadletters.letters.services",
-    "note_services": "deadletters.notes.services",
-    "pause_services": "deadletters.live_queues.pauses",
-    "policy_forms": "deadletters.recovery.policies.forms",
-    "policy_preview": "deadletters.recovery.policies.preview",
-    "policy_services": "deadletters.recovery.policies.services",
-    "search_index": "deadletters.letters.search_index",
-    "sources": "deadletters.letters.queries.sources",
-    "subject_fields": "deadletters.subjects.fields",
-    "subject_holds": "deadletters.subjects.holds",
-    "subject_listing": "deadletters.subjects.listing",
-    "text_search": "deadletters.letters.queries.text_search",
-}
+lazy from deadletters.groups import services as group_services
+lazy from deadletters.groups.queries import listing as group_listing
+lazy from deadletters.letters import descriptions, search_index
+lazy from deadletters.letters import services as letter_services
+lazy from deadletters.letters.queries import rows as letter_rows
+lazy from deadletters.letters.queries import sources, text_search
+lazy from deadletters.live_queues import pauses as pause_services
+lazy from deadletters.notes import services as note_services
+lazy from deadletters.recovery.policies import forms as policy_forms
+lazy from deadletters.recovery.policies import preview as policy_preview
+lazy from deadletters.recovery.policies import services as policy_services
+lazy from deadletters.subjects import fields as subject_fields
+lazy from deadletters.subjects import holds as subject_holds
+lazy from deadletters.subjects import listing as subject_listing
 
 __all__ = [
     "descriptions",
@@ -59,10 +36,3 @@ __all__ = [
     "subject_listing",
     "text_search",
 ]
-
-if not TYPE_CHECKING:  # Otherwise a type checker would accept any name.
-
-    def __getattr__(name: str) -> Any:
-        if name not in _MODULE_BY_NAME:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return import_module(_MODULE_BY_NAME[name])

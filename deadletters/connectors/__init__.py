@@ -19,9 +19,6 @@ The functions in `__all__` are imported lazily, because they need Django's model
 importable before Django is set up.
 """
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Any
-
 from deadletters.common.exceptions import NotReady, PublishUnconfirmed
 from deadletters.common.failures.failure import Failure, Subject
 from deadletters.common.failures.reasons import FailureReason
@@ -39,17 +36,9 @@ from deadletters.connectors.base import (
     SourceKind,
 )
 from queues.core.outcomes import Terminal
-
-if TYPE_CHECKING:
-    from deadletters.connectors.importing.storage import store_messages
-    from deadletters.connectors.receipts import confirm_recovery
-    from deadletters.connectors.registry import get_connector
-
-_MODULE_BY_NAME = {
-    "confirm_recovery": "deadletters.connectors.receipts",
-    "get_connector": "deadletters.connectors.registry",
-    "store_messages": "deadletters.connectors.importing.storage",
-}
+lazy from deadletters.connectors.importing.storage import store_messages
+lazy from deadletters.connectors.receipts import confirm_recovery
+lazy from deadletters.connectors.registry import get_connector
 
 __all__ = [
     "TOKEN_HEADER",
@@ -74,11 +63,3 @@ __all__ = [
     "get_connector",
     "store_messages",
 ]
-
-
-if not TYPE_CHECKING:  # Otherwise a type checker would accept any name.
-
-    def __getattr__(name: str) -> Any:
-        if name not in _MODULE_BY_NAME:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return getattr(import_module(_MODULE_BY_NAME[name]), name)

@@ -13,20 +13,7 @@ Terms:
 - Reception: whether the dashboard was able to receive a source's heartbeats at a given time.
 """
 
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from deadletters.connectors.celery.connector import CeleryConnector
+# The connector imports `connectors.importing`, which imports this package in turn.
+lazy from deadletters.connectors.celery.connector import CeleryConnector
 
 __all__ = ["CeleryConnector"]
-
-
-if not TYPE_CHECKING:  # Otherwise a type checker would accept any name.
-
-    def __getattr__(name: str) -> type[CeleryConnector]:
-        """Import `CeleryConnector` lazily. It imports `connectors.importing`, which imports this package in turn."""
-        if name != "CeleryConnector":
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        from deadletters.connectors.celery.connector import CeleryConnector
-
-        return CeleryConnector

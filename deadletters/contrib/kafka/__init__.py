@@ -11,18 +11,7 @@ Terms:
     Leader epoch: Kafka's counter of the leader changes of a partition.
 """
 
-from typing import TYPE_CHECKING, Any
+# The connector needs the dashboard's models, but a project with only the `queues` app can use `transport`.
+lazy from deadletters.contrib.kafka.connector import KafkaConnector
 
 __all__ = ["KafkaConnector"]
-
-if TYPE_CHECKING:
-    from deadletters.contrib.kafka.connector import KafkaConnector
-else:
-
-    def __getattr__(name: str) -> Any:
-        # The connector needs the dashboard's models, but a project with only the `queues` app can use `transport`.
-        if name != "KafkaConnector":
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        from deadletters.contrib.kafka.connector import KafkaConnector
-
-        return KafkaConnector

@@ -52,3 +52,29 @@ def test_debug_log_does_not_quote_the_alert_url():
     result = run_python(f"{START_WORKER}; {send}", DEADLETTERS_ALERT_URL=url, DEADLETTERS_LOG_LEVEL="debug")
 
     assert ("AlertNotSent" in result.stderr, secret in result.stderr) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("package", "name", "module"),
+    [
+        ("queues", "send", "queues.inbox"),
+        ("deadletters.connectors", "confirm_recovery", "deadletters.connectors.receipts"),
+        ("deadletters.connectors.celery", "CeleryConnector", "deadletters.connectors.celery.connector"),
+        ("deadletters.contrib.kafka", "KafkaConnector", "deadletters.contrib.kafka.connector"),
+    ],
+)
+def test_public_name_is_listed_before_django_starts_and_imported_on_first_use(package, name, module):
+    result = run_python(
+        f"import sys, django, {package} as package; assert {name!r} in dir(package);"
+        f"assert {module!r} not in sys.modules; django.setup();"
+        f"assert django.utils.module_loading.import_string('{package}.{name}').__module__ == {module!r}"
+    )
+
+    assert result.returncode == 0, result.stderr
+
+
+def test_admin_does_not_load_its_services_when_django_starts():
+    modules = set(run_python("import django; django.setup()").stdout.split())
+
+    assert "deadletters.admin.lazy" in modules
+    assert not modules & {"deadletters.recovery.policies.forms", "deadletters.groups.services", "confluent_kafka"}
