@@ -12,7 +12,8 @@ built-in queues. A letter's `source_table` is the name of its connector.
 """
 
 import json
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
+from itertools import batched
 from typing import Any
 from uuid import UUID
 
@@ -167,13 +168,13 @@ def refresh(letters: QuerySet[DeadLetter], limit: int | None = None) -> int:
     # `IS_ROUTABLE` leaves out the letters that can never be sent.
     outdated = letters.filter(is_outdated, is_uncertain, IS_ROUTABLE).exclude(recovery_status__in=_SENT_STATUSES)
     letter_ids = list(outdated.order_by().values_list("pk", flat=True)[:limit])
-    for start in range(0, len(letter_ids), BATCH_SIZE):
-        _refresh_batch(letter_ids[start : start + BATCH_SIZE])
+    for batch in batched(letter_ids, BATCH_SIZE):
+        _refresh_batch(batch)
     return len(letter_ids)
 
 
 @transaction.atomic
-def _refresh_batch(letter_ids: list[UUID]) -> None:
+def _refresh_batch(letter_ids: Sequence[UUID]) -> None:
     """Lock some letters, and save their recomputed destinations.
 
     Policies are then applied again to the changed letters. A letter that is held because its recovery was refused is

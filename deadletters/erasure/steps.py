@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import batched
 from typing import Any
 from uuid import UUID
 
@@ -204,11 +205,11 @@ class Steps:
         all_purged: set[UUID] = set()
         locked = letters.order_by("pk").select_for_update()
         letter_ids = list(locked.values_list("pk", flat=True))
-        for start in range(0, len(letter_ids), PURGE_BATCH_SIZE):
-            all_purged |= self._purge_batch(letter_ids[start : start + PURGE_BATCH_SIZE])
+        for batch in batched(letter_ids, PURGE_BATCH_SIZE):
+            all_purged |= self._purge_batch(batch)
         return all_purged
 
-    def _purge_batch(self, letter_ids: list[UUID]) -> set[UUID]:
+    def _purge_batch(self, letter_ids: Sequence[UUID]) -> set[UUID]:
         """Delete one batch of locked letters, and then erase their copies. Return the ids of the deleted letters."""
         # Look up the related rows first, because they cannot be traced once the letters are gone.
         messages = list_messages(letter_ids)

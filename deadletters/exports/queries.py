@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from itertools import batched
 from typing import Any
 from uuid import UUID
 
@@ -58,8 +59,8 @@ def iter_chunks(rows: Sequence[LetterRow], *, with_payload: bool) -> Iterator[li
 
     See `load_chunk` for the attributes that are added to each letter.
     """
-    for start in range(0, len(rows), CHUNK_SIZE):
-        yield load_chunk(rows[start : start + CHUNK_SIZE], with_payload=with_payload)
+    for chunk in batched(rows, CHUNK_SIZE):
+        yield load_chunk(chunk, with_payload=with_payload)
 
 
 def load_chunk(rows: Sequence[LetterRow], *, with_payload: bool) -> list[DeadLetter]:

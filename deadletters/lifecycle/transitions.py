@@ -6,6 +6,7 @@ The functions do not check permissions or write audit entries, and their locks l
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
+from itertools import batched
 from uuid import UUID
 
 from django.db.models import Q
@@ -141,8 +142,8 @@ def cancel_recoveries(letters: DeadLetterQuerySet, *, skip_locked: bool = False)
     chosen = recovering.filter(pk__in=letter_ids).order_by("pk")
     locked_ids = list(chosen.select_for_update(skip_locked=skip_locked).values_list("pk", flat=True))
     withdrawn: frozenset[UUID] = frozenset()
-    for start in range(0, len(locked_ids), CANCEL_BATCH_ROWS):
-        cancelled_ids = apply_event(locked_ids[start : start + CANCEL_BATCH_ROWS], Event.CANCEL)
+    for batch in batched(locked_ids, CANCEL_BATCH_ROWS):
+        cancelled_ids = apply_event(batch, Event.CANCEL)
         withdrawn |= withdraw_cancelled(cancelled_ids)
     too_late = frozenset(letter_ids) - withdrawn
     return Cancellation(withdrawn, too_late, has_more=len(candidate_ids) > MAX_CANCELLED)

@@ -5,6 +5,7 @@ queued for it. A subscription is *missing* if neither this process nor any live 
 subscription can be retired.
 """
 
+from itertools import batched
 from typing import Any
 from uuid import UUID
 
@@ -148,7 +149,7 @@ def _give_up_letters(perspective: Perspective, missing: MissingSubscription, act
     recoveries = perspective.queued_events.filter(dead_letter_id__in=_select_letters(missing).values("pk"))
     for work_id, failure_reason in recoveries.order_by("stream_id").values_list("pk", "failure_reason"):
         move_manually(PERSPECTIVES, [ManualMove(work_id, failure_reason, blocks_stream=False)], error=_LETTER_REASON)
-    for start in range(0, len(letter_ids), BATCH_ROWS):
-        letters = DeadLetter.objects.filter(pk__in=letter_ids[start : start + BATCH_ROWS]).only(*TRIAGE_COLUMNS)
+    for batch in batched(letter_ids, BATCH_ROWS):
+        letters = DeadLetter.objects.filter(pk__in=batch).only(*TRIAGE_COLUMNS)
         save_values(list(letters), ACTIONS["give_up"].get_values(), actor, _LETTER_REASON)
     return letter_ids

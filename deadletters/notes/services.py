@@ -6,6 +6,7 @@ looks for an identical note with `NoteQuerySet.find_duplicates`.
 An operator's note also holds the letters that it is about, unless they choose "Note only". A program's note does not.
 """
 
+from itertools import batched
 from typing import Any
 from uuid import UUID
 
@@ -124,8 +125,8 @@ def add_subject_note_and_hold(*, subject_type: str, subject_id: str, text: str, 
         raise ValidationError(message % {"limit": f"{bulk.MAX_LETTERS:,}"}, code="too_many")
     hold = NoteHold(forbidden=0 if sources.is_all else letters.exclude(sources.as_filter()).count())
     # Hold first: a purge also locks a letter before the row that links it to the subject.
-    for start in range(0, len(letter_ids), bulk.BATCH_ROWS):
-        hold += hold_after_note(letter_ids[start : start + bulk.BATCH_ROWS], actor)
+    for batch in batched(letter_ids, bulk.BATCH_ROWS):
+        hold += hold_after_note(batch, actor)
     return add_subject_note(subject_type=subject_type, subject_id=subject_id, text=text, user=user), hold
 
 

@@ -5,6 +5,7 @@ open, a policy or the next deploy could still send it.
 """
 
 from collections.abc import Sequence
+from itertools import batched
 from uuid import UUID
 
 from django.db.models.functions import Now
@@ -29,8 +30,7 @@ def skip_and_hold(run_id: UUID, actor: Actor, reason: str) -> int:
     """
     letter_ids = sorted({row.dead_letter_id for row in fetch_all(NOTED_ITEMS_SQL, {"run": run_id})})
     skipped = 0
-    for start in range(0, len(letter_ids), BATCH_SIZE):
-        batch = letter_ids[start : start + BATCH_SIZE]
+    for batch in batched(letter_ids, BATCH_SIZE):
         _hold_letters(batch, actor, reason)
         items = RecoveryItem.objects.filter(run=run_id, dead_letter_id__in=batch, state=ItemState.WAITING)
         skipped += items.update(state=ItemState.SKIPPED, reason=ItemReason.HAS_NOTE, ended_at=Now())

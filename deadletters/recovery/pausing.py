@@ -13,6 +13,7 @@ from collections import defaultdict
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from itertools import batched
 from typing import Any
 from uuid import UUID
 
@@ -258,9 +259,8 @@ def _withdraw(letter_ids: Sequence[UUID]) -> tuple[int, int]:
     Return the number of withdrawn recoveries, and how many of them an operator must still start again by hand.
     """
     rows = []
-    for start in range(0, len(letter_ids), CANCEL_BATCH_ROWS):
-        batch = uuid_array(letter_ids[start : start + CANCEL_BATCH_ROWS])
-        rows += fetch_all("SELECT * FROM deadletters_withdraw_paused(%s::uuid[])", [batch])
+    for batch in batched(letter_ids, CANCEL_BATCH_ROWS):
+        rows += fetch_all("SELECT * FROM deadletters_withdraw_paused(%s::uuid[])", [uuid_array(batch)])
     # Each row is a withdrawn letter, in one of three cases:
     # - `is_waiting`: Its run or policy will send it again.
     # - `needs_run`: It gets a new run below.
@@ -273,8 +273,8 @@ def _withdraw(letter_ids: Sequence[UUID]) -> tuple[int, int]:
         if row.needs_run:
             without_run[row.actor, row.source, row.is_due].append(row.dead_letter_id)
     for (actor, _source, is_due), ids in without_run.items():
-        for start in range(0, len(ids), MAX_SELECTED):
-            waiting += _start_run(ids[start : start + MAX_SELECTED], Actor(name=actor), ignore_eta=is_due)
+        for batch in batched(ids, MAX_SELECTED):
+            waiting += _start_run(batch, Actor(name=actor), ignore_eta=is_due)
     return len(rows), len(rows) - waiting
 
 

@@ -6,6 +6,7 @@ repeat its work. `hold_backup` therefore holds every unresolved letter. Once an 
 """
 
 from collections.abc import Iterator
+from itertools import batched
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -92,5 +93,5 @@ def release_backup(*, user: Any, reason: str = "") -> tuple[int, int]:
 
 def _split_into_batches(letters: DeadLetterQuerySet) -> Iterator[DeadLetterQuerySet]:
     ids: list[UUID] = list(letters.order_by("pk").values_list("pk", flat=True))
-    for start in range(0, len(ids), BATCH_ROWS):
-        yield letters.filter(pk__in=ids[start : start + BATCH_ROWS])
+    for batch in batched(ids, BATCH_ROWS):
+        yield letters.filter(pk__in=batch)

@@ -1,6 +1,7 @@
 """Read a letter's current payload and its earlier versions. Nothing returned here is masked."""
 
 from collections.abc import Iterator, Sequence
+from itertools import batched
 from typing import Any
 from uuid import UUID
 
@@ -75,9 +76,8 @@ def iter_first_bytes(dead_letter_ids: Sequence[UUID], length: int) -> Iterator[t
     letters: Any = DeadLetter.objects.only("source_table", "message_type", "origin", "edited_version").annotate(
         payload=payload, parameters=LETTER_PARAMETERS
     )
-    for start in range(0, len(dead_letter_ids), PAYLOADS_PER_QUERY):
-        batch = letters.filter(pk__in=dead_letter_ids[start : start + PAYLOADS_PER_QUERY])
-        for letter in batch.order_by("dead_lettered_at"):
+    for ids in batched(dead_letter_ids, PAYLOADS_PER_QUERY):
+        for letter in letters.filter(pk__in=ids).order_by("dead_lettered_at"):
             yield letter, bytes(letter.payload), letter.parameters
 
 

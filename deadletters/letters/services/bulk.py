@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import reduce
+from itertools import batched
 from operator import or_
 from typing import Any
 from uuid import UUID
@@ -249,8 +250,7 @@ def triage_unresolved(
     ids = list(letters.newest_first().values_list("pk", flat=True))
     description = f"source={source or '*'}"
     changed_count = 0
-    for start in range(0, len(ids), MAX_LETTERS):
-        chunk = ids[start : start + MAX_LETTERS]
+    for chunk in batched(ids, MAX_LETTERS):
         result = bulk_triage(
             user=user, ids=chunk, action=action, changes=changes, reason=reason, description=description
         )

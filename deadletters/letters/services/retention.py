@@ -10,7 +10,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import timedelta
-from itertools import accumulate
+from itertools import accumulate, batched
 from typing import IO, Any
 from uuid import UUID, uuid7
 
@@ -217,8 +217,7 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
             raise
         message = f"Nothing was restored. Line {number:,} is not a valid archived letter ({type(error).__name__})."
         raise ValidationError(message, code="invalid_archive") from error
-    for start in range(0, len(restored_ids), RESTORE_BATCH_SIZE):
-        letter_ids = restored_ids[start : start + RESTORE_BATCH_SIZE]
+    for letter_ids in batched(restored_ids, RESTORE_BATCH_SIZE):
         _update_restored(letter_ids)
         log.record_many([{"dead_letter_id": pk} for pk in letter_ids], actor=actor, action="unarchive", reason=reason)
     return counts

@@ -18,6 +18,7 @@ import json
 import re
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
+from itertools import batched
 from time import monotonic
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -299,10 +300,10 @@ def _choose_candidates(
 def _examine(search: _Search, source: str, messages: Sequence[_Message], limit: int, deadline: float) -> _Findings:
     """Mask and test the bodies of messages in batches, until `limit` match or the `monotonic` deadline has passed."""
     result = _Findings()
-    for start in range(0, len(messages), BODIES_PER_QUERY):
+    for batch in batched(messages, BODIES_PER_QUERY):
         # Messages can share a body, because one event can be queued for several perspectives.
         ids_by_body: dict[UUID, list[UUID]] = {}
-        for message in messages[start : start + BODIES_PER_QUERY]:
+        for message in batch:
             ids_by_body.setdefault(message.body_id, []).append(message.id)
         for body_id, document in search.read(source, list(ids_by_body)):
             if monotonic() >= deadline:

@@ -1,6 +1,7 @@
 """The `purge` subcommand, which permanently deletes letters, selected by ID or by a filter."""
 
 from collections.abc import Iterator, Sequence
+from itertools import batched
 from typing import Any
 
 from django.db.models import QuerySet
@@ -64,8 +65,7 @@ def handle_purge(context: Context) -> int:
         refused = {pk for letters in not_permitted for pk in letters.values_list("pk", flat=True)}
         ids = [pk for pk in options.ids if pk not in refused]
         count = len(ids)
-        batches = (ids[start : start + MAX_PURGED] for start in range(0, count, MAX_PURGED))
-        results = (purge_letters(dead_letter_ids=batch, **arguments) for batch in batches)
+        results = (purge_letters(dead_letter_ids=batch, **arguments) for batch in batched(ids, MAX_PURGED))
     else:
         count = listing.count_capped([letters.filter(sources.as_filter()) for letters in selection], COUNT_CAP)
         results = purge_selection(selection, **arguments)

@@ -6,9 +6,10 @@
 """
 
 from argparse import ArgumentParser, Namespace
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
-from itertools import chain
+from itertools import batched, chain
 from typing import Any
 from uuid import UUID
 
@@ -86,8 +87,7 @@ def handle_action(context: Context, *, action: Action) -> int:
         description = f"{len(ids):,} selected letter{pluralize(len(ids))}"
 
     exit_code = SUCCESS
-    for start in range(0, len(ids), bulk.MAX_LETTERS):
-        batch = ids[start : start + bulk.MAX_LETTERS]
+    for batch in batched(ids, bulk.MAX_LETTERS):
         changes, errors = _apply_action(context, action, batch, description)
         for letter_id in batch:
             changed = changes.get(letter_id, services.ChangeSet())
@@ -126,7 +126,7 @@ def _confirm_matching(context: Context, action: Action, filters: LetterFilter) -
 
 
 def _apply_action(
-    context: Context, action: Action, ids: list[UUID], description: str
+    context: Context, action: Action, ids: Sequence[UUID], description: str
 ) -> tuple[dict[UUID, services.ChangeSet], dict[UUID, str]]:
     """Apply an action, and return (changes, error messages) by letter ID. A letter that does not exist has neither."""
     errors = {}

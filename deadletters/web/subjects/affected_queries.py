@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
+from itertools import batched
 from typing import Any
 from uuid import UUID
 
@@ -160,8 +161,7 @@ def export_subjects(*, filters: AffectedFilter, user: Any, now: datetime, allow_
     total = matches[0].total if matches else 0
     check_complete(total=total, limit=MAX_EXPORTED, caveats=caveats, allow_incomplete=allow_incomplete)
     log.record(actor=actor, action="export", after={"format": "csv", "filter": description, "subjects": len(matches)})
-    chunks = (_serialize(matches[start : start + PAGE_SIZE]) for start in range(0, len(matches), PAGE_SIZE))
-    return stream_csv(chunks, EXPORT_COLUMNS)
+    return stream_csv(map(_serialize, batched(matches, PAGE_SIZE)), EXPORT_COLUMNS)
 
 
 def add_latest_letters(rows: Sequence[SubjectRow]) -> list[SubjectRow]:

@@ -1,7 +1,7 @@
 """`manage.py queues send FILE`: send messages from a JSON Lines file to the inbox."""
 
 from argparse import ArgumentParser
-from itertools import islice
+from itertools import batched
 from typing import IO, Any
 
 from django.core.management.base import BaseCommand, CommandError
@@ -46,6 +46,6 @@ def _send_file(file: IO[bytes]) -> tuple[int, int]:
     messages = (parse_line(line, limits=limits) for _number, line in read_lines(file))
     stored = 0
     with transaction.atomic():
-        while batch := list(islice(messages, BATCH_SIZE)):
+        for batch in batched(messages, BATCH_SIZE):
             stored += sum(receipt.is_new for receipt in send_many(batch))
     return stored, total

@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime, timedelta
-from itertools import chain, zip_longest
+from itertools import batched, chain, zip_longest
 from operator import attrgetter
 from uuid import uuid4
 
@@ -274,8 +274,8 @@ def _save(facts: IncidentFacts, verdict: Verdict, event: Event | None, context: 
     if updates:
         Incident.objects.filter(pk=incident.pk).update(**updates)
 
-    for start in range(0, len(facts.finished_row_ids), BATCH_SIZE):
-        IncidentMessage.objects.filter(pk__in=facts.finished_row_ids[start : start + BATCH_SIZE]).delete()
+    for row_ids in batched(facts.finished_row_ids, BATCH_SIZE):
+        IncidentMessage.objects.filter(pk__in=row_ids).delete()
     if incident.category == IncidentCategory.TERMINAL and not verdict.emergency:
         _forget_old_terminal_letters(facts, context)
 
