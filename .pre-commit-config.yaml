@@ -20,7 +20,7 @@ repos:
         pass_filenames: false
       - id: djade
         name: djade
-        entry: .venv/bin/djade --target-version 5.2
+        entry: .venv/bin/djade --target-version 6.0
         language: system
         files: ^templates/.*\.html$
       - id: import-contracts

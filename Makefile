@@ -120,7 +120,7 @@ lint: $(INSTALLED)
 	$(PY) -m ruff format --check .
 	$(PY) -m ruff check .
 	.venv/bin/complexipy
-	find templates deadletters/contrib -name '*.html' -exec .venv/bin/djade --check --target-version 5.2 {} +
+	find templates deadletters/contrib -name '*.html' -exec .venv/bin/djade --check --target-version 6.0 {} +
 	$(PY) -c 'from importlinter.cli import lint_imports_command; lint_imports_command()' --no-cache
 	DEADLETTERS_DEMO=on $(SERVICES) $(PY) -m mypy
 	DEADLETTERS_HTTPS=on DEADLETTERS_CAPTURE_CELERY=off $(SERVICES) $(PY) manage.py check --deploy --fail-level WARNING

@@ -1,6 +1,5 @@
 """The Django app of the queues. At start-up, it validates the settings, imports handlers and connects signals."""
 
-import django
 from celery.signals import beat_init
 from django.apps import AppConfig
 from django.core.exceptions import ImproperlyConfigured
@@ -23,7 +22,7 @@ class QueuesConfig(AppConfig):
 
     def ready(self) -> None:
         # Importing `tasks` registers the Celery tasks, and importing `checks` registers the system checks.
-        from queues import db, sql, tasks  # noqa: F401
+        from queues import db, sql, task_backend, tasks  # noqa: F401
         from queues.conf import conf
         from queues.core.registry import registry
         from queues.maintenance import periodic
@@ -33,10 +32,7 @@ class QueuesConfig(AppConfig):
         conf()  # Invalid settings fail at start-up rather than at the first message.
         registry.reserve_celery_queues(lambda: conf().get_celery_queues())
         autodiscover_modules("handlers")
-        if django.VERSION >= (6, 0):  # `django.tasks` was added in Django 6.0.
-            from queues import task_backend
-
-            task_backend.discover()
+        task_backend.discover()
         # `migrate` installs this app's SQL functions, views and triggers from the registered definitions.
         definitions.register(self.label, sql.render_definitions)
         periodic.register(self.label, "queues.tasks.list_jobs")

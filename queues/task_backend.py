@@ -1,4 +1,4 @@
-"""A backend for Django 6's `django.tasks`, which runs tasks through the inbox.
+"""A backend for Django's `django.tasks`, which runs tasks through the inbox.
 
 `QueuesBackend.enqueue` sends an inbox message whose type is the task's dotted path and whose payload is
 `{"args": [...], "kwargs": {...}}`. For each task, `register` adds a `TaskRunner` as the handler of that type. A task is

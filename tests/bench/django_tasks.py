@@ -1,4 +1,4 @@
-"""The django.tasks backend against plain handlers and django-tasks-db. Needs Django 6."""
+"""The django.tasks backend against plain handlers and django-tasks-db."""
 
 from collections.abc import Callable
 from functools import partial

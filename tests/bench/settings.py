@@ -3,8 +3,6 @@
 import os
 from pathlib import Path
 
-import django
-
 from deadletters.standalone import settings as standalone
 from deadletters.standalone.settings import *  # noqa: F403
 
@@ -18,16 +16,15 @@ LOG_LEVEL = os.environ.get("BENCH_LOG_LEVEL", "WARNING")
 LOGGING = {**standalone.LOGGING, "root": {"handlers": ["console"], "level": LOG_LEVEL}}
 if "BENCH_DELAYED" in os.environ:
     CELERY_DB_REUSE_MAX = 1_000_000  # Like a handler, a plain task keeps its database connection.
-if django.VERSION >= (6, 0):
-    # Django would print two lines for each task. Neither plain handlers nor the peer print any.
-    LOGGING["loggers"] = {**LOGGING["loggers"], "django.tasks": {"level": LOG_LEVEL}}
-    TASKS = {
-        alias: {
-            "BACKEND": "queues.task_backend.QueuesBackend",
-            "OPTIONS": {"MODULES": ["tests.bench.task_functions"], **options},
-        }
-        for alias, options in {"default": {}, "atomic": {"ATOMIC": True}}.items()
+# Django would print two lines for each task. Neither plain handlers nor the peer print any.
+LOGGING["loggers"] = {**LOGGING["loggers"], "django.tasks": {"level": LOG_LEVEL}}
+TASKS = {
+    alias: {
+        "BACKEND": "queues.task_backend.QueuesBackend",
+        "OPTIONS": {"MODULES": ["tests.bench.task_functions"], **options},
     }
+    for alias, options in {"default": {}, "atomic": {"ATOMIC": True}}.items()
+}
 STATIC_ROOT = BENCH_DIR
 STORAGES = {**standalone.STORAGES, "staticfiles": {"BACKEND": "django.contrib.staticfiles.storage.StaticFilesStorage"}}
 

@@ -1,6 +1,5 @@
-"""A new project follows `docs/how-to/django-tasks.md` from a failed task to its recovery. Needs Django 6."""
+"""A new project follows `docs/how-to/django-tasks.md` from a failed task to its recovery."""
 
-import django
 import pytest
 from playwright.sync_api import expect
 
@@ -11,7 +10,7 @@ from tests.support.pgbouncer import is_listening
 from tests.support.workers import eventually
 from tests.system.host.conftest import new_host
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(django.VERSION < (6, 0), reason="django.tasks needs Django 6")]
+pytestmark = pytest.mark.slow
 __all__ = ["new_host"]
 
 

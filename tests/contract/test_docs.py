@@ -128,9 +128,6 @@ def list_public_modules() -> list[str]:
 
 @pytest.mark.parametrize("module", list_public_modules())
 def test_public_module_can_be_imported(module: str) -> None:
-    if module == "queues.task_backend":
-        pytest.importorskip("django.tasks")
-
     assert import_module(module).__name__ == module
 
 

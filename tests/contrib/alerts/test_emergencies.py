@@ -3,7 +3,6 @@
 from datetime import timedelta
 from itertools import cycle
 
-import django
 import pytest
 from django.utils import timezone
 
@@ -189,7 +188,6 @@ def render_invoice(order):
     return order["total"]
 
 
-@pytest.mark.skipif(django.VERSION < (6, 0), reason="django.tasks needs Django 6")
 def test_deploy_that_breaks_a_django_task_pages(timeline, traffic, settings):
     from django.tasks import task
 

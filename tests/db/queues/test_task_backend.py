@@ -1,4 +1,4 @@
-"""The django.tasks backend. `.ci/run` runs these tests on Django 6."""
+"""The django.tasks backend."""
 
 import asyncio
 import secrets
@@ -8,10 +8,6 @@ from datetime import timedelta
 
 import django
 import pytest
-
-if django.VERSION < (6, 0):
-    pytest.skip("django.tasks needs Django 6", allow_module_level=True)
-
 from asgiref.sync import async_to_sync
 from django.contrib.auth.models import Group
 from django.db import IntegrityError, connection, transaction
