@@ -11,8 +11,6 @@ type then says whose options apply:
 - "shop.tasks.ship@slow" runs with those of the backend "slow", which `task.using(backend="slow")` selects.
 """
 
-from __future__ import annotations  # Django's classes are generic only for type checkers.
-
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
@@ -38,7 +36,7 @@ from queues.core.calling import call
 from queues.core.exceptions import InvalidSetting
 from queues.core.messages import Message, NewMessage
 from queues.core.outcomes import Delay, Terminal
-from queues.core.registry import UNSET, Handler, Limit, Unset, registry
+from queues.core.registry import UNSET, Handler, Limit, registry
 from queues.core.wrappers import check_function
 from queues.logs import get_logger
 
@@ -61,9 +59,9 @@ class QueuesTask(Task):  # type: ignore[type-arg]
     """
 
     max_attempts: Limit = UNSET
-    atomic: bool | Unset = UNSET
-    time_limit: float | Unset | None = UNSET
-    concurrency: int | Unset = UNSET
+    atomic: bool | UNSET = UNSET
+    time_limit: float | UNSET | None = UNSET
+    concurrency: int | UNSET = UNSET
 
 
 class QueuesBackend(BaseTaskBackend):

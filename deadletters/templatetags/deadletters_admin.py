@@ -3,7 +3,7 @@
 Django imports every tag library, even in a project without the admin, so this one must load no admin class or model.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # Django 6.0.0 evaluates the annotations of a tag.
 
 from collections.abc import Iterable
 from typing import TYPE_CHECKING

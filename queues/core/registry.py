@@ -14,8 +14,8 @@ from contextlib import contextmanager
 from copy import copy
 from dataclasses import dataclass
 from datetime import timedelta
-from enum import Enum, StrEnum
-from typing import Any, TypedDict, TypeVar, Unpack, overload
+from enum import StrEnum
+from typing import Any, TypedDict, Unpack, overload
 from uuid import UUID
 
 from queues.core.backoff import parse_handler_delays
@@ -28,20 +28,13 @@ from queues.core.wrappers import check_function
 MAX_PERSPECTIVE_LENGTH = 100
 MAX_CONCURRENCY = 1000
 
+UNSET = sentinel("UNSET")
+"""Marks an option that was not given, so that the settings apply.
 
-class Unset(Enum):
-    """The type of `UNSET`, which marks an option that was not given, so that the settings apply.
-
-    None cannot serve this purpose, because for `max_attempts` and `max_delays` it means no limit.
-    """
-
-    UNSET = "unset"
-
-
-UNSET = Unset.UNSET
-Limit = int | None | Unset
-HandlerFunction = TypeVar("HandlerFunction", bound=Callable[[Message], object])
-HookFunction = TypeVar("HookFunction", bound=Callable[[DeadLetter], object])
+None cannot serve this purpose, because for `max_attempts` and `max_delays` it means no limit.
+"""
+type Limit = int | UNSET | None
+type HandlerFunction = Callable[[Message], object]
 
 
 class AfterDeath(StrEnum):
@@ -119,8 +112,8 @@ class Handler:
     def get_retry_limits(self, default: RetryLimits) -> RetryLimits:
         """Return the handler's limits, taking those that it does not set from `default`."""
         return RetryLimits(
-            max_attempts=default.max_attempts if isinstance(self.max_attempts, Unset) else self.max_attempts,
-            max_delays=default.max_delays if isinstance(self.max_delays, Unset) else self.max_delays,
+            max_attempts=default.max_attempts if self.max_attempts is UNSET else self.max_attempts,
+            max_delays=default.max_delays if self.max_delays is UNSET else self.max_delays,
         )
 
 
@@ -419,12 +412,12 @@ class HandlerOptions(TypedDict, total=False):
 
 
 @overload
-def handles(message_type: str, **options: Unpack[HandlerOptions]) -> Callable[[HandlerFunction], HandlerFunction]: ...
+def handles[F: HandlerFunction](message_type: str, **options: Unpack[HandlerOptions]) -> Callable[[F], F]: ...
 @overload
 def handles[Payload, Returned](
     message_type: MessageType[Payload], **options: Unpack[HandlerOptions]
 ) -> Callable[[Callable[[Message[Payload]], Returned]], Callable[[Message[Payload]], Returned]]: ...
-def handles(
+def handles[F: HandlerFunction](
     message_type: MessageType[Any] | str,
     *,
     max_attempts: Limit = UNSET,
@@ -437,7 +430,7 @@ def handles(
     after_death: str | None = None,
     celery_queue: str | None = None,
     coalesce: bool = False,
-) -> Callable[[HandlerFunction], HandlerFunction]:
+) -> Callable[[F], F]:
     """Register a function or coroutine function as the handler of a message type.
 
     The handler receives a `Message`. It succeeds by returning and fails by raising. It runs on a worker thread, and
@@ -482,7 +475,7 @@ def handles(
             gateway.charge(message.payload["order_id"], idempotency_key=message.id)
     """
 
-    def register(function: HandlerFunction) -> HandlerFunction:
+    def register(function: F) -> F:
         check_function("handler", function)
         handler = Handler(
             type=get_type_name(message_type),
@@ -505,7 +498,7 @@ def handles(
     return register
 
 
-def on_dead_letter(
+def on_dead_letter[F: Callable[[DeadLetter], object]](
     message_type: MessageType[Any] | str,
     *,
     max_attempts: Limit = UNSET,
@@ -513,7 +506,7 @@ def on_dead_letter(
     time_limit: float | None = None,
     atomic: bool = True,
     concurrency: int = 1,
-) -> Callable[[HookFunction], HookFunction]:
+) -> Callable[[F], F]:
     """Register a hook: a function that receives a `DeadLetter` each time a message of a type is dead-lettered.
 
     The transaction that creates the dead letter also stores an inbox message of the type `dead_letter:<message_type>`,
@@ -545,7 +538,7 @@ def on_dead_letter(
     name = get_type_name(message_type)
     _check_name("type", name, MAX_HOOKED_TYPE_LENGTH)
 
-    def register(function: HookFunction) -> HookFunction:
+    def register(function: F) -> F:
         check_function("hook", function)
         handler = Handler(
             type=get_hook_type(name),
@@ -563,7 +556,7 @@ def on_dead_letter(
     return register
 
 
-def projects(
+def projects[F: HandlerFunction](
     perspective: str,
     *event_types: str,
     independent_streams: bool,
@@ -579,7 +572,7 @@ def projects(
     rewind: Callable[[UUID], object] | None = None,
     reset: Callable[[], object] | None = None,
     sends_on_replay: bool = False,
-) -> Callable[[HandlerFunction], HandlerFunction]:
+) -> Callable[[F], F]:
     """Register a projection, which applies events to a perspective.
 
     The function receives each event as a `Message`, in version order within its stream. Its writes commit together
@@ -629,7 +622,7 @@ def projects(
     if isinstance(former_names, str):
         raise InvalidSetting("former_names", former_names, "a list of names")
 
-    def register(function: HandlerFunction) -> HandlerFunction:
+    def register(function: F) -> F:
         for label, callback in (("projection", function), ("rewind", rewind), ("reset", reset)):
             if callback is not None:
                 check_function(label, callback)

@@ -12,7 +12,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import psycopg
-from psycopg import sql
 from psycopg.conninfo import make_conninfo
 
 from deadletters.standalone.embedded import processes
@@ -213,12 +212,11 @@ class Postgres:
 
 def _create_role_and_database(connection: psycopg.Connection, password: str) -> None:
     """Create the role and its database. The role has CREATEDB so that Django can create test databases."""
-    names = {"role": sql.Identifier(ROLE), "database": sql.Identifier(DATABASE), "password": sql.Literal(password)}
     if not connection.execute("SELECT 1 FROM pg_roles WHERE rolname = %s", [ROLE]).fetchone():
-        connection.execute(sql.SQL("CREATE ROLE {role}").format(**names))
-    connection.execute(sql.SQL("ALTER ROLE {role} LOGIN CREATEDB PASSWORD {password}").format(**names))
+        connection.execute(t"CREATE ROLE {ROLE:i}")
+    connection.execute(t"ALTER ROLE {ROLE:i} LOGIN CREATEDB PASSWORD {password:l}")
     if not connection.execute("SELECT 1 FROM pg_database WHERE datname = %s", [DATABASE]).fetchone():
-        connection.execute(sql.SQL("CREATE DATABASE {database} OWNER {role}").format(**names))
+        connection.execute(t"CREATE DATABASE {DATABASE:i} OWNER {ROLE:i}")
 
 
 def _quote_path(directory: Path) -> str:
