@@ -7,6 +7,8 @@ from django.db.backends.signals import connection_created
 from django.db.models.signals import post_migrate, pre_migrate
 from django.utils.module_loading import autodiscover_modules
 
+from deadletters.common.interpreter import require_eager_imports
+
 try:
     import psycopg  # noqa: F401 - this import also fails if psycopg cannot find libpq
 except ImportError as exc:
@@ -21,6 +23,7 @@ class QueuesConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
+        require_eager_imports()
         # Importing `tasks` registers the Celery tasks, and importing `checks` registers the system checks.
         from queues import db, sql, task_backend, tasks  # noqa: F401
         from queues.conf import conf

@@ -16,6 +16,7 @@ from deadletters.client.logs import log
 from deadletters.client.sending.reporter import Dashboard
 from deadletters.client.storage.capture import Capture, Options
 from deadletters.client.storage.directories import SpoolLocation
+from deadletters.common.interpreter import require_eager_imports
 
 Connection = tuple[Capture, Dashboard]
 """The `Capture` that writes a worker's failures to its spool, and the `Dashboard` to which they are sent."""
@@ -59,6 +60,7 @@ def connect(
     Raises:
         TypeError: `app` is not a Celery app, or an option is unknown.
         ValueError: An option has an invalid value.
+        RuntimeError: Python treats every import as lazy.
 
     Example:
         app = Celery("shop")
@@ -66,6 +68,7 @@ def connect(
     """
     if not isinstance(app, Celery):
         raise TypeError(f"connect() takes the Celery app, not {type(app).__name__}.")
+    require_eager_imports()
     capture_options = Options(**options)
     arguments = {"URL": url, "TOKEN": token, "BUILD": build, "SPOOL_DIR": spool_dir, "CA_FILE": ca_file}
 

@@ -78,3 +78,19 @@ def test_admin_does_not_load_its_services_when_django_starts():
 
     assert "deadletters.admin.lazy" in modules
     assert not modules & {"deadletters.recovery.policies.forms", "deadletters.groups.services", "confluent_kafka"}
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "import django; django.setup()",
+        START_WORKER,
+        "from celery import Celery; from deadletters.client import connect; connect(Celery())",
+    ],
+    ids=["django", "worker", "client"],
+)
+def test_start_is_refused_if_all_imports_are_lazy(code):
+    result = run_python(code, PYTHON_LAZY_IMPORTS="all")
+
+    assert result.returncode == 1
+    assert "PYTHON_LAZY_IMPORTS" in result.stderr.splitlines()[-1]
