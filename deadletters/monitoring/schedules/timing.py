@@ -8,7 +8,7 @@ from typing import Self
 from zoneinfo import ZoneInfo
 
 from celery import schedules
-from cron_descriptor import ExpressionDescriptor, Options
+from cron_descriptor import DescriptionTypeEnum, ExpressionDescriptor, Options
 from django.utils.translation import gettext as _
 
 from deadletters.recovery.progress import format_exact_duration
@@ -147,4 +147,8 @@ def _describe_crontab(expression: str) -> str:
     options = Options()
     options.locale_code = "en_US"  # The default is the server's locale.
     options.use_24hour_time_format = True
-    return str(ExpressionDescriptor(expression, options).get_description())
+    # cron-descriptor 2 joins the two day fields with "or", as cron does. Celery needs both, so describe them apart.
+    other_fields, _space, day_of_week = expression.rpartition(" ")
+    words = ExpressionDescriptor(f"{other_fields} *", options).get_description()
+    weekdays = ExpressionDescriptor(f"* * * * {day_of_week}", options).get_description(DescriptionTypeEnum.DAYOFWEEK)
+    return f"{words}{weekdays}"

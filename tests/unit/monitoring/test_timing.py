@@ -88,6 +88,14 @@ def test_grace_is_the_interval_between_ten_minutes_and_an_hour(timing, minutes):
             get_timing("Europe/Oslo", minute=0, hour=6, day_of_week="mon-fri"),
             "At 06:00, Monday through Friday (Europe/Oslo)",
         ),
+        (
+            get_timing(minute=0, hour=6, day_of_week="mon", day_of_month="1-7"),
+            "At 06:00, between day 1 and 7 of the month, only on Monday (UTC)",
+        ),
+        (
+            get_timing(minute=0, hour=6, day_of_week="mon-fri", day_of_month="1"),
+            "At 06:00, on day 1 of the month, Monday through Friday (UTC)",
+        ),
         (Timing(starts_at="2027-01-05T07:00:00+01:00", is_one_off=True), "Once: 2027-01-05 06:00 UTC"),
     ],
 )
