@@ -227,6 +227,8 @@ def _convert_container(value: Any, limit: int) -> tuple[list[Any] | dict[str, An
         pairs: Iterable[tuple[Any, Any]]
         if safe_isinstance(value, dict):
             pairs = dict.items(value)
+        elif safe_isinstance(value, frozendict):
+            pairs = frozendict.items(value)
         elif type(field_names) is tuple:  # A named tuple.
             pairs = zip(field_names, tuple.__iter__(value), strict=True)
         elif cls := next((cls for cls in _SEQUENCES if safe_isinstance(value, cls)), None):

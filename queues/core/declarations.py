@@ -186,7 +186,7 @@ def _find_difference(sent: object, received: object) -> str | None:
 
 def _pair_members(sent: object, received: object) -> Iterable[tuple[str, object, object]] | None:
     """Return the step of the path and both values of each member, or None unless both are containers of one shape."""
-    if isinstance(sent, dict) and isinstance(received, dict) and sent.keys() == received.keys():
+    if isinstance(sent, Mapping) and isinstance(received, Mapping) and sent.keys() == received.keys():
         return ((f"[{ANY_KEY}]", value, received[key]) for key, value in sent.items())
     if type(sent) is not type(received):
         return None

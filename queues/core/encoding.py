@@ -4,6 +4,7 @@ import dataclasses
 import json
 import math
 import re
+from collections.abc import Mapping
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -34,6 +35,7 @@ class PayloadEncoder(json.JSONEncoder):
     | `Enum` | The member's value | The enum class |
     | Dataclass | An object of its fields | |
     | `tuple` | An array | |
+    | `frozendict` | An object | |
     | Lazy translation | A string | |
     """
 
@@ -96,11 +98,11 @@ class _Converter:
         if value is None or isinstance(value, str | int | float):
             _check_scalar(value)
             return value
-        if not isinstance(value, dict | list | tuple):
+        if not isinstance(value, dict | frozendict | list | tuple):
             return self.convert(self.encoder.default(value))
         if len(self.path) >= self.max_depth:
             raise ValueError(f"the value nests deeper than {self.max_depth} levels")
-        if not isinstance(value, dict):
+        if isinstance(value, list | tuple):
             return [self.convert_item(index, item) for index, item in enumerate(value)]
         _check_keys(value)
         return {self.convert(key): self.convert_item(key, item) for key, item in value.items()}
@@ -112,7 +114,7 @@ class _Converter:
         return converted
 
 
-def _check_keys(value: dict[Any, Any]) -> None:
+def _check_keys(value: Mapping[Any, Any]) -> None:
     """Raise `TypeError` for a key that JSON would silently convert to a string."""
     for key in value:
         if not isinstance(key, str):

@@ -256,7 +256,7 @@ class RowBuilder:
             return encode_bytes(message.body, limits=self.limits).json, None
         except InvalidMessage:
             placeholder = build_placeholder(len(message.body))
-            if not isinstance(message.decoded, dict | list):
+            if not isinstance(message.decoded, dict | frozendict | list):
                 return placeholder, None
             return placeholder, json.dumps(build_view(message.decoded, _REPORTED_LIMITS).value, ensure_ascii=False)
 

@@ -8,6 +8,7 @@ A recovery never sends the decoded form. Bodies are untrusted, so nothing is unp
 
 import json
 import re
+from annotationlib import Format
 from base64 import b64decode, b64encode
 from collections.abc import Mapping
 from contextlib import nullcontext, suppress
@@ -154,7 +155,7 @@ def check_decoders() -> None:
     """Raise ImproperlyConfigured unless every configured decoder can be imported and called with one argument."""
     for index, entry in enumerate(conf().decoders):
         try:
-            signature(import_string(entry["decoder"])).bind(None)
+            signature(import_string(entry["decoder"]), annotation_format=Format.FORWARDREF).bind(None)
         except (ImportError, TypeError, ValueError) as error:
             message = f'DECODERS[{index}]["decoder"] must be the dotted path of a function with one argument: {error}'
             raise ImproperlyConfigured(message) from error
@@ -321,6 +322,6 @@ def _run_decoder(path: str, body: EncodedBody) -> object:
             value = import_string(path)(body)
     except (Exception, SystemExit) as error:
         raise DecoderError(f"The decoder {path} raised {class_name(error)}.") from None
-    if not issubclass(type(value), dict | list | tuple | str):
+    if not issubclass(type(value), dict | frozendict | list | tuple | str):
         raise PayloadUnreadable(f"The decoder {path} returned {class_name(value)}, not a dict, list or str.")
     return value

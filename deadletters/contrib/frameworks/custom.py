@@ -11,6 +11,7 @@ In this module, a *record* is a message as it was found in the dead-letter queue
 """
 
 import json
+from annotationlib import Format
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
@@ -173,7 +174,7 @@ class CustomFormat:
             return None
         try:
             reader: Callable[[RawRecord], object] = import_string(self.reader_path)
-            signature(reader).bind(None)
+            signature(reader, annotation_format=Format.FORWARDREF).bind(None)
         except Exception as error:  # Importing runs the team's own code, which can raise anything.
             text = f"envelope_reader must be the dotted path of a function with one argument: {error}"
             raise ConnectorError(text) from error

@@ -1,11 +1,15 @@
 """A team's own format, apart from any broker."""
 
 import sys
+from typing import TYPE_CHECKING
 
 import pytest
 
 from deadletters.connectors import OriginalMessage
 from deadletters.contrib.frameworks.custom import MAX_GROWTH_BYTES, CustomFormat
+
+if TYPE_CHECKING:
+    from deadletters.connectors import RawRecord
 
 FRAMES = '  File "shop/billing.py", line 3, in charge\n    raise ValueError("no card")'
 TRACE = f"Traceback (most recent call last):\n{FRAMES}\nValueError: no card\n"
@@ -59,3 +63,13 @@ def test_pattern_never_removes_the_token():
     headers = [("deadletters-token", "a"), ("debug", "b")]
 
     assert CustomFormat({"other": ["de*"]}).read(b"", None, headers).headers == headers[:1]
+
+
+def read_annotated(record: RawRecord):
+    return OriginalMessage(body=record.body.upper(), headers=frozendict(tenant="a"))
+
+
+def test_reader_may_have_an_annotation_that_only_a_type_checker_imports():
+    reading = CustomFormat(None, f"{__name__}.read_annotated").read(b"order", None, [])
+
+    assert reading.body == b"ORDER"

@@ -42,6 +42,7 @@ def get_view(letter):
         {"body": gzip.compress(json.dumps(TASK).encode())},
         {"body": zlib.compress(packb(TASK)), "headers": {"compression": "gzip", "content-type": "application/msgpack"}},
         {"body": PICKLED, "decoded": TASK},
+        {"body": PICKLED, "decoded": frozendict(args=[], kwargs=frozendict(TASK[1]))},
     ],
 )
 def test_view_is_masked_and_gives_subjects_and_recovery_sends_the_bytes(memory, lead, client, fields):

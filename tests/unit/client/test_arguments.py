@@ -139,3 +139,7 @@ def test_error_of_a_serializer_does_not_quote_the_body(body, content_type, expec
 
     assert expected in text
     assert PRIVATE not in text
+
+
+def test_frozendict_is_described_like_a_dict():
+    assert describe([frozendict(order=frozendict(id=7))]) == [{"order": {"id": 7}}]

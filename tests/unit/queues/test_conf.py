@@ -70,3 +70,10 @@ def test_journal_dir_accepts_a_string(settings):
     settings.QUEUES = {"JOURNAL_DIR": "/srv/journal"}
 
     assert conf().journal_dir == Path("/srv/journal")
+
+
+def test_settings_may_be_frozendicts(settings):
+    route = frozendict(transport="kombu", url="amqp://127.0.0.1/", exchange="orders")
+    settings.QUEUES = frozendict(ROUTES=frozendict(orders=route), MAX_ATTEMPTS=frozendict(inbox=2))
+
+    assert conf().routes["orders"] == route

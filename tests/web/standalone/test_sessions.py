@@ -245,3 +245,28 @@ def test_environment_overrides_the_file(monkeypatch):
 def test_invalid_rules_stop_the_start(table):
     with pytest.raises(SystemExit, match="DEADLETTERS_CONFIG"):
         get_sign_in_rules(table)
+
+
+@pytest.mark.parametrize(
+    ("url", "images"),
+    [
+        ("/letters/", "'self'"),
+        ("/admin/", "'self'"),
+        ("/accounts/password_change/", "'self'"),
+        ("/nowhere", "'self'"),
+        ("/accounts/2fa/totp/activate/", "'self' data:"),
+    ],
+)
+def test_only_the_page_with_the_qr_code_allows_data_urls(admin_client, url, images):
+    admin_client.post(reverse("account_reauthenticate"), {"password": "password"})
+
+    response = admin_client.get(url)
+
+    assert response.status_code == (404 if url == "/nowhere" else 200)
+    assert set(response["Content-Security-Policy"].split("; ")) == {
+        *(f"{name} 'none'" for name in ("default-src", "base-uri", "frame-ancestors")),
+        *(f"{name} 'self'" for name in ("script-src", "style-src", "font-src", "connect-src", "form-action")),
+        f"img-src {images}",
+    }
+    assert "Content-Security-Policy-Report-Only" not in response
+    assert b"nonce=" not in response.content

@@ -10,6 +10,7 @@ import tracemalloc
 import zlib
 from base64 import b64encode
 from itertools import count
+from typing import TYPE_CHECKING
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured
@@ -18,8 +19,11 @@ from hypothesis import strategies as st
 from msgpack import ExtType, Timestamp, packb
 
 from deadletters.checks import check_settings
-from deadletters.contents.payloads.decoders import LIMITS, MAX_BYTES, decode_body, describe_decoders
+from deadletters.contents.payloads.decoders import LIMITS, MAX_BYTES, check_decoders, decode_body, describe_decoders
 from queues.core.exceptions import InvalidSetting, PayloadUnreadable
+
+if TYPE_CHECKING:
+    from deadletters.contents.payloads.decoders import EncodedBody
 
 VALUE = {"order_id": 42, "note": "café"}
 JSON, PACKED = json.dumps(VALUE).encode(), packb(VALUE)
@@ -211,3 +215,19 @@ def test_invalid_setting_fails_the_checks(settings, decoders):
 
     with pytest.raises((InvalidSetting, ImproperlyConfigured), match="DECODERS"):
         check_settings()
+
+
+def decode_frozen(body: EncodedBody):
+    return frozendict(order=frozendict(id=body.data.decode()))
+
+
+def test_decoder_may_have_an_annotation_that_only_a_type_checker_imports(settings):
+    configure(settings, decode_frozen, source="*")
+
+    check_decoders()
+
+
+def test_decoder_may_return_a_frozendict(settings):
+    configure(settings, decode_frozen, source="*")
+
+    assert decode(b"a7") == {"order": {"id": "a7"}}

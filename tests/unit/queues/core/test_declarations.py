@@ -251,3 +251,11 @@ def test_pydantic_is_imported_only_by_a_declaration_which_names_the_extra():
 
     assert "InvalidDeclaration" in error
     assert "extra `pydantic`" in error
+
+
+def test_frozendict_arrives_as_a_dict():
+    payload = Export(1, by_customer=frozendict(ada=Line("a")), extra=frozendict(tags=frozendict(gift=True)))
+
+    result = testing.run(declare(Export), payload)
+
+    assert result == Export(1, by_customer={"ada": Line("a")}, extra={"tags": {"gift": True}})

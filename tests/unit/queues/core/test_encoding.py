@@ -68,3 +68,12 @@ def test_encoder_that_never_produces_json_is_rejected():
 
     with pytest.raises(InvalidMessage):
         encode_payload(object(), limits=PayloadLimits(), encoder=IdentityEncoder)
+
+
+def test_frozendict_becomes_an_object():
+    assert round_trip(frozendict(lines=[frozendict(id=UUID(int=7))])) == {"lines": [{"id": str(UUID(int=7))}]}
+
+
+def test_keys_of_a_frozendict_must_be_strings():
+    with pytest.raises(InvalidMessage, match="keys must be strings"):
+        round_trip(frozendict({1: "a"}))
