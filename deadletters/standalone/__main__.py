@@ -12,7 +12,7 @@ from typing import NoReturn
 
 from deadletters.standalone.embedded.exceptions import StartupError, report_errors
 
-EXTRA_MODULES = ("csp", "django_celery_beat", "environ", "granian", "whitenoise")
+EXTRA_MODULES = ("django_celery_beat", "environ", "granian", "whitenoise")
 """Modules that the `standalone` extra installs."""
 
 

@@ -3,10 +3,12 @@
 from collections.abc import Iterable
 
 from allauth.account import views as account_views
-from csp.decorators import csp_update
+from django.conf import settings
 from django.contrib.auth import views as auth_views
 from django.urls import URLPattern, URLResolver, include, path
+from django.utils.csp import CSP
 from django.views.decorators.cache import never_cache
+from django.views.decorators.csp import csp_override
 from django.views.generic import RedirectView
 
 from deadletters.standalone.accounts import views
@@ -27,7 +29,7 @@ urlpatterns: list[URLPattern | URLResolver] = [
     # The QR code on this page is a data URL.
     path(
         "2fa/totp/activate/",
-        csp_update({"img-src": ["data:"]})(views.ActivateTOTPView.as_view()),
+        csp_override(settings.SECURE_CSP | {"img-src": [CSP.SELF, "data:"]})(views.ActivateTOTPView.as_view()),
         name="mfa_activate_totp",
     ),
     path("2fa/", include("allauth.mfa.urls")),
