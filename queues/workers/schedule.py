@@ -14,7 +14,7 @@ import json
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
 from celery import current_app, schedules
@@ -95,8 +95,7 @@ class Timetable:
                 continue
             # A crontab, or a solar or clocked (single-run) schedule of django-celery-beat.
             start = last_run_at or since
-            # A crontab compares the hour of `start` as given, so convert `start` to the schedule's time zone.
-            time = now + schedule.remaining_estimate(start.astimezone(schedule.tz))
+            time = now + schedule.remaining_estimate(start)
             if time > start:  # A schedule for a single run may name a time before `start`.
                 times.append(time)
         return min(times, default=None)
@@ -193,26 +192,23 @@ def uses_rows(scheduler: Scheduler) -> bool:
 
 
 def add_to_beat(sender: Service, **_: Any) -> None:
-    """Handle `beat_init`: add our periodic tasks to Celery beat. The project's `beat_schedule` takes precedence.
-
-    The intervals are counted in UTC. Before Celery 5.7, `celery.utils.time.remaining` adds an interval to the local
-    time of the last run. When the clocks go back, the entry is an hour late, and holds up all other entries meanwhile.
-    """
+    """Handle `beat_init`: add our periodic tasks to Celery beat. The project's `beat_schedule` takes precedence."""
     scheduler = sender.scheduler
     if uses_rows(scheduler):
         # The scheduler has already read its rows, so it must notice the new ones as a change. Its first call of
         # `schedule_changed` only notes the current state. Make that call now, before the rows are created.
         scheduler.schedule_changed()
         create_database_entries()
-        _count_rows_in_utc(scheduler)
+        # Load the new rows. If the scheduler's first `tick()` loaded them, the second would rebuild its heap from stale
+        # entries, and send the first due task again. That task may be the project's own.
+        scheduler.schedule  # noqa: B018 - the property reads the rows
         return
     # Any other scheduler gets the entries directly, apart from those that the project overrides.
     scheduler.update_from_dict(
         {
             entry.name: {
                 "task": entry.task,
-                # Not `_UtcInterval`: beat pickles its entries, and must be able to load them without this package.
-                "schedule": schedules.schedule(entry.interval_seconds, nowfun=timezone.now),
+                "schedule": entry.interval_seconds,
                 "options": {"queue": entry.queue},
                 "last_run_at": timezone.now() - timedelta(seconds=entry.interval_seconds),  # Due at once.
             }
@@ -220,30 +216,6 @@ def add_to_beat(sender: Service, **_: Any) -> None:
             if not _get_overrides(entry, sender.app)
         }
     )
-
-
-class _UtcInterval(schedules.schedule):  # type: ignore[misc]  # Celery is untyped
-    def remaining_estimate(self, last_run_at: datetime) -> timedelta:
-        return last_run_at.astimezone(UTC) + timedelta(seconds=self.seconds) - timezone.now()
-
-
-def _count_rows_in_utc(scheduler: Scheduler) -> None:
-    """Make django-celery-beat count the intervals of our tasks in UTC. `ModelEntry.is_due` would use local time."""
-    tasks = {entry.task for entry in get_entries()}
-
-    class UtcEntry(scheduler.Entry):  # type: ignore[misc]
-        schedule: BaseSchedule
-
-        def __init__(self, *args: object, **kwargs: object) -> None:
-            super().__init__(*args, **kwargs)
-            if self.task in tasks and isinstance(self.schedule, schedules.schedule):
-                self.schedule = _UtcInterval(self.schedule.run_every)
-
-    scheduler.Entry = UtcEntry
-    # Reading `schedule` also loads any new rows. If the scheduler's first `tick()` loaded them, the second would
-    # rebuild its heap from stale entries, and send the first due task again. That task may be the project's own.
-    entries = scheduler.schedule
-    entries.update({name: UtcEntry(entry.model, app=scheduler.app) for name, entry in entries.items()})
 
 
 def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:

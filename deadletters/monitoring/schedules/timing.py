@@ -1,6 +1,5 @@
 """Describe a beat entry's schedule in a form that can be stored, compared and put into words."""
 
-from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
@@ -15,9 +14,6 @@ from deadletters.recovery.progress import format_exact_duration
 
 MIN_GRACE = timedelta(minutes=10)
 MAX_GRACE = timedelta(hours=1)
-
-_crontab_now: ContextVar[datetime] = ContextVar("crontab_now")
-"""The clock of the cached crontabs. Older versions of Celery skip the rest of an hour unless that hour is today."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -43,7 +39,7 @@ class Timing:
         """Convert one of Celery's schedules. A subclass is unknown, because it may skip some of its times."""
         if type(schedule) is schedules.schedule:
             return cls(seconds=schedule.seconds)
-        # Whether the zone of a crontab's `nowfun` applies depends on Celery's version.
+        # A crontab's `nowfun` can be any clock, so its times are unknown too.
         if type(schedule) is schedules.crontab and not schedule.nowfun:
             return cls(crontab=_format_crontab(schedule), zone=getattr(schedule.tz, "key", "") or str(schedule.tz))
         return cls(other=type(schedule).__name__)
@@ -121,7 +117,7 @@ def _load_crontab(expression: str, zone: str) -> schedules.crontab | None:
     """Return Celery's schedule, or None if the zone is unknown or the crontab never matches, such as on 30 February."""
     minute, hour, day_of_month, month_of_year, day_of_week = expression.split(" ")
     try:
-        crontab = schedules.crontab(minute, hour, day_of_week, day_of_month, month_of_year, nowfun=_crontab_now.get)
+        crontab = schedules.crontab(minute, hour, day_of_week, day_of_month, month_of_year)
         crontab.tz = ZoneInfo(zone)
         _get_next_match(crontab, datetime.now(UTC))
     except ValueError, KeyError, RuntimeError, schedules.ParseException:
@@ -133,7 +129,6 @@ def _get_next_match(crontab: schedules.crontab, after: datetime) -> datetime:
     """Return a crontab's next time. Beat sends nothing while an hour is repeated, so skip the times in such an hour."""
     local = after.astimezone(crontab.tz)
     while True:  # At most once for each minute of the repeated hour.
-        _crontab_now.set(local)
         # Unlike `remaining_estimate`, the delta does not depend on the current time and its UTC offset.
         _start, delta, _now = crontab.remaining_delta(local)
         match: datetime = (local + delta).astimezone(UTC)

@@ -1,4 +1,4 @@
-"""Beat sends the tick at its interval, with both schedulers. CI also runs these tests on the oldest Celery."""
+"""Beat sends the tick at its interval, with both schedulers."""
 
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
