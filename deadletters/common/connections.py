@@ -37,6 +37,7 @@ def get_broker_timeouts(seconds: float = BROKER_TIMEOUT_SECONDS) -> dict[str, di
 
 def get_socket_keepalives() -> dict[int, int]:
     """Return KEEPALIVES as TCP socket options, without those that this system lacks."""
-    names = ("TCP_KEEPIDLE", "TCP_KEEPINTVL", "TCP_KEEPCNT", "TCP_USER_TIMEOUT")
+    idle_name = "TCP_KEEPALIVE" if hasattr(socket, "TCP_KEEPALIVE") else "TCP_KEEPIDLE"  # The first is macOS's name.
+    names = (idle_name, "TCP_KEEPINTVL", "TCP_KEEPCNT", "TCP_USER_TIMEOUT")
     options = zip(names, KEEPALIVES.values(), strict=True)
     return {getattr(socket, name): value for name, value in options if hasattr(socket, name)}
