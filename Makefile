@@ -22,7 +22,7 @@
 #   rabbitmq4        Install RabbitMQ 4 from conda-forge with micromamba. Its tests are skipped without it.
 #   kafka            Fetch Kafka and Spring with Maven. It needs JDK 25 and Maven 3.10. Their tests are skipped without it.
 .DEFAULT_GOAL := run
-.PHONY: run install test test-all test-celery test-machines celery-oldest lint bench soak recovery clean system-packages rabbitmq4
+.PHONY: run install test test-all test-celery test-machines lint bench soak recovery clean system-packages rabbitmq4
 .PHONY: kafka test-kafka java screenshots dist retest retest-stop coverage ci-tools test-mutations
 
 # Without cached bytecode, each of the processes that the tests start would compile the whole project.
@@ -36,7 +36,6 @@ PYTHONS = python3 python3.15
 PY = .venv/bin/python
 SERVICES = $(PY) -m deadletters.standalone services --
 PYTEST = $(SERVICES) $(PY) -m pytest -n 2 --dist worksteal
-PIP = $(PY) -m pip install -q --disable-pip-version-check
 QUICK_TESTS = $(shell grep ^tests/ tests/quick.txt)
 RUNNABLE = .venv/.installed-run
 INSTALLED = .venv/.installed-dev
@@ -56,7 +55,7 @@ test: $(INSTALLED)
 	@$(PYTEST) -m "not slow and not exhaustive" -o testpaths="$(QUICK_TESTS)" $(ARGS); \
 	  status=$$?; tests/system-packages.sh; exit $$status
 
-test-all: $(INSTALLED) celery-oldest
+test-all: $(INSTALLED)
 	@$(PYTEST) -m "not exhaustive" $(ARGS); status=$$?; tests/system-packages.sh; exit $$status
 
 retest: $(INSTALLED)
@@ -68,7 +67,7 @@ retest-stop:
 coverage: $(INSTALLED)
 	@$(PYTEST) -m "not slow and not exhaustive" --cov --cov-report=term --cov-report=html $(ARGS)
 
-test-celery: $(INSTALLED) celery-oldest
+test-celery: $(INSTALLED)
 	@$(PYTEST) tests/system/celery $(ARGS)
 
 test-kafka: kafka $(INSTALLED)
@@ -79,15 +78,6 @@ test-mutations: $(INSTALLED)
 
 test-machines: $(INSTALLED)
 	@$(PY) -m tests.bench.machines $(ONLY) $(ARGS)
-
-celery-oldest: .venv-celery-oldest/.installed
-
-# The floors of Celery and its clients. The tests put this directory first on the path of some workers.
-.venv-celery-oldest/.installed: $(RUNNABLE)
-	@rm -rf $(@D)
-	@$(PIP) --no-deps --target $(@D) \
-	  $$(sed -nE 's/^  "(amqp|billiard|celery|kombu|redis)>=([0-9.]+)[",].*/\1==\2/p' pyproject.toml)
-	@touch $@
 
 system-packages:
 	@tests/system-packages.sh install

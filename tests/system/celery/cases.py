@@ -73,7 +73,6 @@ SURVIVAL: Limit = (
     lambda setup: setup.pool == "solo",
     "The error stops a solo worker before it has acknowledged the message, which then stops the next one.",
 )
-OLD_SURVIVAL: Limit = (lambda setup: (setup.pool, setup.version) == ("solo", "oldest"), SURVIVAL[1])
 CLASSIC: Limit = (lambda setup: setup.broker != "classic", "It needs the default exchange of RabbitMQ.")
 SQS: Limit = (lambda setup: setup.broker != "sqs", "It needs SQS.")
 
@@ -198,7 +197,7 @@ case("broken_on_failure", FAILS, needs=(SURVIVAL,))
 case("broken_on_failure_late", FAILS, needs=(SURVIVAL,))
 case("broken_after_failure", FAILS)
 case("broken_on_retry", fails(runs=(2, 2, 1)))
-case("broken_errback", FAILS, lambda s: s("fail").on_error(s.app.signature("broken_errback")), needs=(OLD_SURVIVAL,))
+case("broken_errback", FAILS, lambda s: s("fail").on_error(s.app.signature("broken_errback")))
 case("broken_on_success", RUNS_ONCE)
 case("broken_after_success", RUNS_ONCE)
 case("die_on_success", RUNS_ONCE, needs=(PROCESSES,))

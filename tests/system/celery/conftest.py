@@ -13,7 +13,7 @@ from deadletters.models import RemoteSource
 from tests.support.host_project import create_database
 from tests.support.launcher import get_free_port
 from tests.support.programs import skip_or_fail
-from tests.system.celery.deployment import OLDEST_CELERY, Deployment, serve_dashboard
+from tests.system.celery.deployment import Deployment, serve_dashboard
 from tests.system.celery.setups import Setup
 
 
@@ -44,8 +44,6 @@ def deploy(request: Any, transactional_db: None, tmp_path: Path, settings: Any) 
         """`source` is used only over HTTP. `options` are those of `Deployment`."""
         if not settings.CELERY_BROKER_URL.startswith("redis+socket://"):
             skip_or_fail("These tests need the embedded Valkey")
-        if setup.version == "oldest" and not (OLDEST_CELERY / "celery").exists():
-            skip_or_fail("The oldest Celery is not installed; run `make celery-oldest`")
         directory = tmp_path / (source if captures else "uncaptured")
         database, environment = connection.settings_dict["NAME"], {}
         if setup.is_remote:

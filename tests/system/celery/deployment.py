@@ -21,9 +21,7 @@ from tests.support.workers import ROOT, TIMEOUT, database_url, eventually
 from tests.system.celery.ledger import Ledger
 from tests.system.celery.setups import Setup
 
-OLDEST_CELERY = ROOT / ".venv-celery-oldest"
-"""The oldest supported versions of Celery and its clients. `make celery-oldest` installs them."""
-
+CONCURRENCY = 3
 MAX_RESTARTS = 10
 
 
@@ -45,6 +43,7 @@ class Deployment:
         environment: dict[str, str],
         captures: bool,
         has_routes: bool = False,
+        has_beat: bool = False,
         variables: dict[str, str] | None = None,
         **changes: Any,
     ) -> None:
@@ -52,7 +51,7 @@ class Deployment:
 
         `variables` override the environment of the first worker only.
         """
-        self.database = database
+        self.database, self.has_beat = database, has_beat
         self.setup, self.directory, self.name = setup, directory, f"shop{uuid4().hex[:8]}"
         directory.mkdir()
         self.ledger = Ledger(directory)
@@ -81,10 +80,9 @@ class Deployment:
         }
         self._environment = {
             "PATH": os.environ["PATH"],
-            "PYTHONPATH": os.pathsep.join(map(str, [OLDEST_CELERY, ROOT] if setup.version == "oldest" else [ROOT])),
+            "PYTHONPATH": str(ROOT),
             "TEST_PROJECT": json.dumps(project),
             "TMPDIR": str(directory),
-            "CELERY_SKIP_CHECKS": "1",
             "C_FORCE_ROOT": "1",  # Otherwise Celery refuses to accept pickle as root.
             **({"DJANGO_SETTINGS_MODULE": f"{__package__}.project.settings"} if setup.has_django else {}),
             **environment,
@@ -107,8 +105,9 @@ class Deployment:
 
         self.call("prepare")
         eventually(is_ready, "the worker is ready")
-        path = next(record["celery"] for record in self.ledger.records if record["event"] == "ready")
-        assert Path(path).is_relative_to(OLDEST_CELERY) == (self.setup.version == "oldest")
+        if self.setup.pool == "prefork":
+            eventually(lambda: self.count("process_ready") >= CONCURRENCY, "the pool processes are ready")
+            assert {record.get("start_method") for record in self.ledger.records} == {None, self.setup.start_method}
 
     def supervise(self) -> None:
         """Restart the worker if it has exited, as a process manager would."""
@@ -207,9 +206,11 @@ class Deployment:
         return self._start("client", f"{__package__}.project.client", stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
     def _start_worker(self, variables: dict[str, str] | None = None) -> subprocess.Popen[bytes]:
-        options = f"--pool {self.setup.pool} --concurrency 3 --loglevel INFO --without-mingle --without-gossip"
+        options = f"--pool {self.setup.pool} -c {CONCURRENCY} --loglevel INFO --without-mingle --without-gossip"
         app = f"{__package__}.project.app"
         command = ["celery", "-A", app, "worker", *options.split(), "--without-heartbeat"]
+        if self.has_beat:
+            command.append("--beat")
         return self._start("worker", *command, env=self._environment | (variables or {}))
 
     def _start(self, name: str, *command: str, **options: Any) -> subprocess.Popen[bytes]:

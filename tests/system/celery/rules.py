@@ -16,7 +16,7 @@ from deadletters.models import DeadLetter, RecoveryStatus
 from tests.system.celery.cases import OWN_ERROR, Expected
 from tests.system.celery.ledger import Record
 
-ANYTHING = object()
+ANYTHING = sentinel("ANYTHING")
 
 RECOVERY_CHANGES = {
     # The task starts afresh.

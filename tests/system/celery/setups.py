@@ -5,7 +5,6 @@ from typing import NamedTuple
 DIMENSIONS = {
     "pool": ("prefork", "threads", "gevent", "solo"),
     "broker": ("valkey", "classic", "quorum", "sqs"),
-    "version": ("oldest", "newest"),
     "backend": ("nobackend", "redis", "django", "redis_down", "django_down"),
     "instrumentation": ("plain", "sentry", "otel"),
     "reporting": ("direct", "http"),
@@ -13,21 +12,18 @@ DIMENSIONS = {
 """`classic` and `quorum` are the queue types of RabbitMQ 4. `django` is django-celery-results. `direct` is the
 connector in a Django project that has the letters' database, and `http` is the client."""
 
-UNSUPPORTED_PAIRS = {
-    ("quorum", "oldest"): "Celery supports quorum queues from version 5.5.",
-}
-
 
 class Setup(NamedTuple):
     pool: str
     broker: str = "valkey"
-    version: str = "newest"
     backend: str = "nobackend"
     instrumentation: str = "plain"
     reporting: str = "direct"
+    start_method: str = "fork"
+    """How the prefork pool starts its processes. With "spawn", as on macOS, they inherit nothing from the worker."""
 
     def __str__(self) -> str:
-        return "-".join(self)
+        return "-".join(self).removesuffix("-fork")
 
     @property
     def is_rabbitmq(self) -> bool:
@@ -60,47 +56,47 @@ MORE_FULL_LISTS = [
     Setup("gevent", backend="redis"),
     Setup("solo", backend="redis"),
     Setup("threads", backend="django", reporting="http"),
-    Setup("prefork", "valkey", "oldest", "django", "sentry"),
-    Setup("threads", "classic", "oldest", "redis", "otel"),
-    Setup("prefork", "classic", "newest", "nobackend", "plain"),
-    Setup("gevent", "quorum", "newest", "django", "sentry"),
-    Setup("prefork", "sqs", "newest", "redis", "otel"),
-    Setup("gevent", "sqs", "oldest", "nobackend", "plain"),
-    Setup("solo", "classic", "oldest", "django", "sentry"),
-    Setup("prefork", "classic", "oldest", "redis", "sentry", "http"),
-    Setup("gevent", "quorum", "newest", "redis", "otel", "http"),
-    Setup("threads", "sqs", "newest", "nobackend", "plain", "http"),
+    Setup("prefork", "valkey", "django", "sentry", start_method="spawn"),
+    Setup("threads", "classic", "redis", "otel"),
+    Setup("prefork", "classic", "nobackend", "plain"),
+    Setup("gevent", "quorum", "django", "sentry"),
+    Setup("prefork", "sqs", "redis", "otel"),
+    Setup("gevent", "sqs", "nobackend", "plain"),
+    Setup("solo", "classic", "django", "sentry"),
+    Setup("prefork", "classic", "redis", "sentry", "http", start_method="spawn"),
+    Setup("gevent", "quorum", "redis", "otel", "http"),
+    Setup("threads", "sqs", "nobackend", "plain", "http"),
 ]
 """These do too, but not in CI."""
 
 ESSENTIAL_PAIRS = [
-    Setup("prefork", "valkey", "oldest", "nobackend", "plain"),
-    Setup("prefork", "quorum", "newest", "django", "sentry", "http"),
+    Setup("prefork", "valkey", "nobackend", "plain", start_method="spawn"),
+    Setup("prefork", "quorum", "django", "sentry", "http"),
 ]
-"""These run the representative cases in the short gate, one for each way of reporting."""
+"""These run the representative cases in the short gate, one for each way of reporting and of starting processes."""
 
 MORE_PAIRS = [
-    Setup("threads", "classic", "oldest", "nobackend", "sentry", "http"),
-    Setup("gevent", "quorum", "newest", "nobackend", "otel"),
-    Setup("solo", "sqs", "oldest", "nobackend", "plain"),
-    Setup("prefork", "classic", "oldest", "redis", "otel"),
-    Setup("threads", "quorum", "newest", "redis", "plain"),
-    Setup("gevent", "sqs", "newest", "redis", "sentry", "http"),
-    Setup("solo", "valkey", "newest", "redis", "otel", "http"),
-    Setup("threads", "sqs", "oldest", "django", "otel"),
-    Setup("gevent", "valkey", "oldest", "django", "plain"),
-    Setup("solo", "classic", "oldest", "django", "sentry"),
-    Setup("prefork", "sqs", "oldest", "redis_down", "plain", "http"),
-    Setup("threads", "valkey", "newest", "redis_down", "sentry"),
-    Setup("gevent", "classic", "newest", "redis_down", "otel"),
-    Setup("prefork", "valkey", "newest", "django_down", "otel"),
-    Setup("threads", "classic", "oldest", "django_down", "plain", "http"),
-    Setup("gevent", "quorum", "newest", "django_down", "sentry"),
+    Setup("threads", "classic", "nobackend", "sentry", "http"),
+    Setup("gevent", "quorum", "nobackend", "otel"),
+    Setup("solo", "sqs", "nobackend", "plain"),
+    Setup("prefork", "classic", "redis", "otel", start_method="spawn"),
+    Setup("threads", "quorum", "redis", "plain"),
+    Setup("gevent", "sqs", "redis", "sentry", "http"),
+    Setup("solo", "valkey", "redis", "otel", "http"),
+    Setup("threads", "sqs", "django", "otel"),
+    Setup("gevent", "valkey", "django", "plain"),
+    Setup("solo", "classic", "django", "sentry"),
+    Setup("prefork", "sqs", "redis_down", "plain", "http", start_method="spawn"),
+    Setup("threads", "valkey", "redis_down", "sentry"),
+    Setup("gevent", "classic", "redis_down", "otel"),
+    Setup("prefork", "valkey", "django_down", "otel"),
+    Setup("threads", "classic", "django_down", "plain", "http"),
+    Setup("gevent", "quorum", "django_down", "sentry"),
 ]
-"""These run them in the full gate. Both lists and `SOLO_OUTAGES` together contain every supported pair of values."""
+"""These run them in the full gate. Both lists and `SOLO_OUTAGES` together contain every pair of `DIMENSIONS`."""
 
 SOLO_OUTAGES = [
-    Setup("solo", "quorum", "newest", "redis_down", "sentry"),
-    Setup("solo", "sqs", "oldest", "django_down", "otel"),
+    Setup("solo", "quorum", "redis_down", "sentry"),
+    Setup("solo", "sqs", "django_down", "otel"),
 ]
 """These run one task, because a solo worker exits as soon as it cannot store a result."""

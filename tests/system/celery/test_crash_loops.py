@@ -25,7 +25,7 @@ def wait_for_exit(project):
     "setup",
     [
         Setup("prefork", "classic", reporting="http"),
-        Setup("solo", version="oldest"),
+        Setup("solo"),
         pytest.param(Setup("gevent", "classic", reporting="http"), marks=pytest.mark.exhaustive),
         pytest.param(Setup("threads", "quorum"), marks=pytest.mark.exhaustive),
     ],

@@ -26,10 +26,10 @@ from tests.system.celery.setups import Setup
 pytestmark = pytest.mark.slow
 
 HTTP = Setup("prefork", backend="redis", reporting="http")
-DIRECT = Setup("threads", version="oldest", backend="redis")
+DIRECT = Setup("threads", backend="redis")
 OTHERS = [
-    Setup("gevent", "valkey", "newest", "redis", "sentry", "http"),
-    Setup("solo", "classic", "newest", "redis", "otel"),
+    Setup("gevent", "valkey", "redis", "sentry", "http"),
+    Setup("solo", "classic", "redis", "otel"),
 ]
 
 INTENDED = [{"user": 7, "news": True}]

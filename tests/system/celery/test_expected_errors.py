@@ -11,7 +11,7 @@ from tests.system.celery.test_incidents import Project
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("setup", [Setup("prefork", version="oldest", reporting="http"), Setup("threads")], ids=str)
+@pytest.mark.parametrize("setup", [Setup("prefork", reporting="http", start_method="spawn"), Setup("threads")], ids=str)
 def test_expected_errors_are_marked_excluded_ones_make_no_letter_and_all_are_counted(deploy, setup):
     project = Project(deploy, setup, logged_errors={"reserve": "all"})
 

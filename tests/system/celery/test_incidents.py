@@ -55,7 +55,7 @@ class Project:
 
 @pytest.mark.parametrize(
     "setup",
-    [Setup("prefork"), Setup("prefork", version="oldest", reporting="http"), Setup("gevent", "classic")],
+    [Setup("prefork"), Setup("prefork", reporting="http", start_method="spawn"), Setup("gevent", "classic")],
     ids=str,
 )
 def test_cold_shutdown_makes_letters_of_the_tasks_that_the_broker_has_forgotten(deploy, setup):  # 9505
@@ -74,7 +74,7 @@ def test_cold_shutdown_makes_letters_of_the_tasks_that_the_broker_has_forgotten(
 
 
 @pytest.mark.parametrize(
-    "setup", [Setup("prefork", reporting="http"), Setup("prefork", version="oldest"), Setup("threads")], ids=str
+    "setup", [Setup("prefork", reporting="http"), Setup("prefork", start_method="spawn"), Setup("threads")], ids=str
 )
 def test_warm_shutdown_records_the_true_outcome_of_running_tasks(deploy, setup):  # 3631
     project = Project(deploy, setup)
@@ -158,9 +158,7 @@ def test_failures_and_receipts_arrive_without_a_spool_from_processes_that_run_on
     assert project.recover(task_id).recovery_status == RecoveryStatus.RECOVERED
 
 
-@pytest.mark.parametrize(
-    "setup", [Setup("prefork", backend="django"), Setup("threads", "valkey", "oldest", "redis")], ids=str
-)
+@pytest.mark.parametrize("setup", [Setup("prefork", backend="django"), Setup("threads", "valkey", "redis")], ids=str)
 def test_chord_ends_once_if_a_member_is_recovered_while_its_sibling_runs(deploy, setup):
     project = Project(deploy, setup, CELERY_WORKER_PREFETCH_MULTIPLIER=1)
     prefixes = {"plain-": False, "chained-": True}

@@ -16,7 +16,7 @@ from tests.system.celery.test_incidents import Project
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "setup",
-    [Setup("prefork", version="oldest", backend="redis"), Setup("prefork", backend="redis", reporting="http")],
+    [Setup("prefork", backend="redis", start_method="spawn"), Setup("prefork", backend="redis", reporting="http")],
     ids=str,
 )
 def test_a_workflow_continues_once_however_later_recoveries_end(deploy, setup):

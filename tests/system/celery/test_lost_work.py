@@ -13,7 +13,7 @@ from tests.system.celery.test_incidents import Project
 
 pytestmark = pytest.mark.slow
 
-SETUPS = [Setup("prefork", backend="redis", reporting="http"), Setup("prefork", version="oldest")]
+SETUPS = [Setup("prefork", backend="redis", reporting="http"), Setup("prefork", start_method="spawn")]
 
 
 @pytest.mark.essential

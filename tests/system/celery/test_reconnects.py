@@ -14,7 +14,7 @@ from tests.system.celery.test_incidents import Project
 
 pytestmark = pytest.mark.slow
 
-OLDEST = Setup("prefork", version="oldest", reporting="http")
+SPAWNED = Setup("prefork", reporting="http", start_method="spawn")
 
 
 def reconnect(project):
@@ -23,8 +23,8 @@ def reconnect(project):
     eventually(lambda: log.read_text().count("Connected to") > 1, "the worker reconnects")
 
 
-def test_oldest_celery_keeps_a_failure_a_success_and_a_receipt(deploy):
-    project = Project(deploy, OLDEST)
+def test_reconnect_keeps_a_failure_a_success_and_a_receipt(deploy):
+    project = Project(deploy, SPAWNED)
     project.release()
     recovered = project.send("wait_for_release", kwargs={"fails": True})
     letter = project.wait_for_letter(recovered)
@@ -53,7 +53,7 @@ def test_oldest_celery_keeps_a_failure_a_success_and_a_receipt(deploy):
 
 @pytest.mark.parametrize(
     ("setup", "cancels"),
-    [(OLDEST, True), (Setup("prefork"), False), (Setup("prefork"), True), (Setup("gevent", "classic"), True)],
+    [(SPAWNED, True), (Setup("prefork"), False), (Setup("prefork"), True), (Setup("gevent", "classic"), True)],
     ids=str,
 )
 def test_only_the_failed_task_gets_a_letter(deploy, setup, cancels):
@@ -72,7 +72,9 @@ def test_only_the_failed_task_gets_a_letter(deploy, setup, cancels):
     assert DeadLetter.objects.count() == 1
 
 
-@pytest.mark.parametrize("setup", [OLDEST, Setup("prefork", "classic", "oldest"), Setup("threads")], ids=str)
+@pytest.mark.parametrize(
+    "setup", [SPAWNED, Setup("prefork", "classic", start_method="spawn"), Setup("threads")], ids=str
+)
 def test_letter_of_an_unacknowledged_task_warns_of_another_delivery(deploy, setup):
     project = Project(deploy, setup)
     task_id = project.send("wait_for_release_late", kwargs={"fails": True})
@@ -92,7 +94,7 @@ def test_letter_of_an_unacknowledged_task_warns_of_another_delivery(deploy, setu
     )
 
 
-@pytest.mark.parametrize(("setup", "returns"), [(OLDEST, True), (OLDEST, False), (Setup("prefork"), False)], ids=str)
+@pytest.mark.parametrize(("setup", "returns"), [(SPAWNED, True), (SPAWNED, False), (Setup("prefork"), False)], ids=str)
 def test_outcomes_survive_an_outage_of_the_broker(deploy, setup, returns, settings, tmp_path_factory):
     link = tmp_path_factory.mktemp("s") / "v"
     link.symlink_to(valkey := settings.CELERY_BROKER_URL.removeprefix("redis+socket://"))

@@ -40,8 +40,8 @@ def assert_one_letter_each(project, task_ids):
     "setup",
     [
         pytest.param(Setup("prefork"), marks=pytest.mark.essential),
-        Setup("prefork", version="oldest", reporting="http"),
-        Setup("prefork", "classic", "oldest"),
+        Setup("prefork", reporting="http", start_method="spawn"),
+        Setup("prefork", "classic", start_method="spawn"),
         Setup("gevent", "quorum", reporting="http"),
         Setup("threads", "sqs", reporting="http"),
     ],

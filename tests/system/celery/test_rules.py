@@ -2,7 +2,7 @@
 
 Select set-ups with `-k`, as in `-k "full and gevent"`. CELERY_CASES replaces the cases of every set-up, as in
 `CELERY_CASES="retry*,chain"`. CELERY_SETUP runs one set-up that is not in the tables, such as
-`solo-sqs-oldest-redis-otel-http`.
+`prefork-sqs-redis-otel-http-spawn`.
 """
 
 import os
@@ -26,7 +26,6 @@ from tests.system.celery.setups import (
     MORE_FULL_LISTS,
     MORE_PAIRS,
     SOLO_OUTAGES,
-    UNSUPPORTED_PAIRS,
     Setup,
 )
 
@@ -102,7 +101,7 @@ def test_failure_that_stops_a_solo_worker_has_a_truthful_letter(deploy, setup):
 
 @pytest.mark.slow
 def test_task_is_not_blamed_for_the_error_that_is_stopping_its_solo_worker(deploy):
-    deployment = deploy(Setup("solo", "classic", "oldest", "redis"))
+    deployment = deploy(Setup("solo", "classic", "redis"))
     wait_until_running(deployment)
     with deployment.pause_tasks():
         deployment.call("send", ["broken_errback", "succeed", "fail"])
@@ -134,8 +133,8 @@ def test_only_a_crash_that_the_pool_repeats_counts_once(events, starts):
     assert records.count({"event": "started"}) == starts
 
 
-def test_the_setups_cover_every_supported_pair_of_values():
+def test_the_setups_cover_every_pair_of_values():
     pairs = {pair for first, second in combinations(DIMENSIONS.values(), 2) for pair in product(first, second)}
 
     covered = {pair for setup in ESSENTIAL_PAIRS + MORE_PAIRS + SOLO_OUTAGES for pair in combinations(setup, 2)}
-    assert covered == pairs - UNSUPPORTED_PAIRS.keys()
+    assert pairs - covered == set()

@@ -5,14 +5,18 @@ import signal
 import socket
 from typing import Any
 
+import billiard
 from celery import Celery, signals
 
 from tests.system.celery.project import settings
 from tests.system.celery.project.settings import SETUP
 
 app = Celery("shop", include=[f"{__package__}.{name}" for name in ("tasks", "releases", "recording")])
-app.config_from_object("django.conf:settings" if SETUP.has_django else settings, namespace="CELERY")
+app.config_from_object("django.conf:settings" if SETUP.has_django else settings.__name__, namespace="CELERY")
 app.set_default()
+
+if SETUP.start_method == "spawn":  # As on macOS, this also applies to the process of `worker --beat`.
+    billiard.set_start_method("spawn", force=True)
 
 if SETUP.is_remote and settings.PROJECT["captures"]:
     from deadletters.client import connect
@@ -45,7 +49,7 @@ if SETUP.instrumentation == "sentry":
 
 @signals.worker_ready.connect
 def allow_disconnection(sender: Any, **_: Any) -> None:
-    """Let a test break the worker's connection. The oldest kombu cannot name a connection for the broker to close."""
+    """Let a test break the worker's connection."""
 
     def disconnect(*_: Any) -> None:
         connection = sender.connection

@@ -5,7 +5,7 @@ from copy import deepcopy
 from functools import wraps
 from typing import Any
 
-import celery
+import billiard
 from celery import Task, signals
 from celery.exceptions import Reject
 from kombu.message import Message
@@ -71,7 +71,12 @@ def record_internal_error(request: dict[str, Any], exception: BaseException, **_
 
 @signals.worker_ready.connect
 def record_readiness(**_: Any) -> None:
-    ledger.write("ready", None, celery=celery.__file__)
+    ledger.write("ready", None)
+
+
+@signals.worker_process_init.connect
+def record_process(**_: Any) -> None:
+    ledger.write("process_ready", None, start_method=billiard.get_start_method())
 
 
 @signals.worker_init.connect

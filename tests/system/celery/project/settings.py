@@ -83,6 +83,8 @@ CELERY_RESULT_BACKEND = PROJECT["backend_url"]
 CELERY_RESULT_BACKEND_TRANSPORT_OPTIONS = {"retry_policy": {"max_retries": 0}}  # The default waits for 20 seconds.
 CELERY_ACCEPT_CONTENT = ["json", "pickle", "msgpack"]
 CELERY_WORKER_PREFETCH_MULTIPLIER = 100  # A threads worker waits for seconds each time that it reaches this limit.
+CELERY_WORKER_POOL_START_METHOD = SETUP.start_method
+CELERY_WORKER_PROC_ALIVE_TIMEOUT = 120  # On a busy machine, a spawned process needs more than the default 4 seconds.
 CELERY_WORKER_ENABLE_REMOTE_CONTROL = SETUP.broker == "valkey"
 
 
