@@ -10,7 +10,7 @@ import re
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from ssl import CERT_NONE, CERT_REQUIRED
+from ssl import CERT_REQUIRED
 from typing import Any
 
 from amqp.exceptions import ChannelError
@@ -193,7 +193,7 @@ def create_connection(
 class _VerifiedConnection(Connection):
     """A connection that verifies the certificate and the name of each failover host, if it uses TLS.
 
-    py-amqp checks the name only if it is given a `server_hostname`, and redis-py before version 6 only on request.
+    py-amqp checks the name only if it is given a `server_hostname`.
     """
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -213,7 +213,7 @@ class _VerifiedConnection(Connection):
         if driver == "amqp":
             defaults = {"cert_reqs": CERT_REQUIRED, "server_hostname": self.hostname}
         elif driver == "redis":
-            defaults = {"ssl_cert_reqs": CERT_REQUIRED, "ssl_check_hostname": options.get("ssl_cert_reqs") != CERT_NONE}
+            defaults = {"ssl_cert_reqs": CERT_REQUIRED}
         self.ssl: Any = defaults | options
 
 

@@ -20,19 +20,15 @@ to the warnings that a task logs.
 """
 
 import inspect
-import json
-import os
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import partial
-from pathlib import Path
 from traceback import walk_tb
 from typing import Any, NamedTuple
-from uuid import NAMESPACE_OID, uuid5
 
 from celery import Task, signals, states
 from celery.exceptions import (
@@ -157,18 +153,6 @@ class Outcome:
         """
         return recovery is None and (self.has_logged_error or bool(self.logged_warning))
 
-    def dump(self) -> str:
-        """Return the state and the failure as JSON, which `load` reads."""
-        failure = self.failure and [self.failure.text, self.failure.structure()]
-        return json.dumps([self.state, failure, self.reason, self.warnings, self.error_classes])
-
-    @classmethod
-    def load(cls, text: str) -> Outcome:
-        state, failure, reason, warnings, classes = json.loads(text)
-        failure = failure and Failure.from_stored(*failure)
-        warnings = [LetterWarning(code, sentence) for code, sentence in warnings]
-        return cls(state, failure, SourceReason(reason), tuple(warnings), error_classes=tuple(classes))
-
 
 @dataclass
 class Attempt:
@@ -251,18 +235,16 @@ class ObservedTrace:
     Attributes:
         trace: Celery's trace function.
         attempt: The attempt that is observed while `trace` runs.
-        directory: A private directory in which a pool process can leave the outcome for the main process.
         on_escape: Receives an escaped exception and the outcome. Pools that run tasks inside the main process need this
             callback, because they do not report such an exception. It is not pickled, so it is None in a pool process.
     """
 
     trace: Callable[..., Any]
     attempt: Attempt
-    directory: str
     on_escape: Callable[[BaseException, Outcome], None] | None = None
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return type(self), (self.trace, self.attempt, self.directory)
+        return type(self), (self.trace, self.attempt)
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         # Update the journal from here, because the main process may crash before it learns that the task has started.
@@ -292,8 +274,8 @@ class ObservedTrace:
     def _report_escape(self, error: BaseException) -> None:
         """Send the outcome to the main process after Celery's trace function has raised `error` instead of returning.
 
-        Inside the main process, call `on_escape`. In a pool process, attach the outcome to the exception or write it to
-        a file. `take_outcome` reads both.
+        Inside the main process, call `on_escape`. In a pool process, attach the outcome to the exception, which
+        billiard pickles for the main process.
         """
         outcome = self.attempt.outcome
         if outcome is None:
@@ -304,32 +286,14 @@ class ObservedTrace:
 
         if self.on_escape:
             self.on_escape(error, outcome)
-        elif isinstance(error, Exception | SystemExit):
+        else:
             vars(error)[_OUTCOME_ATTRIBUTE] = outcome
-        else:  # Before billiard 4.3, an exception such as CancelledError ends the process without a report.
-            with suppress(OSError):
-                _get_outcome_path(self.directory, self.attempt.task_id, os.getpid()).write_text(outcome.dump())
 
 
-def take_outcome(error: BaseException, directory: str, task_id: str, pid: int | None) -> Outcome | None:
-    """Return and remove the outcome that a pool process saved when `error` escaped from Celery's trace function.
-
-    The outcome is in a file in `directory`, or in an attribute of `error`. Return None if there is none.
-    """
-    # A pool process writes a file for an error such as CancelledError. The main process then sees either that error
-    # or the loss of the process.
-    if isinstance(error, WorkerLostError) or not isinstance(error, Exception):
-        path = _get_outcome_path(directory, task_id, pid)
-        with suppress(OSError, ValueError):
-            content = path.read_text()
-            path.unlink()
-            return Outcome.load(content)
+def take_outcome(error: BaseException) -> Outcome | None:
+    """Remove and return the outcome that a pool process attached to an escaped `error`, or None if there is none."""
     outcome: Outcome | None = vars(error).pop(_OUTCOME_ATTRIBUTE, None)
     return outcome
-
-
-def _get_outcome_path(directory: str, task_id: str, pid: int | None) -> Path:
-    return Path(directory, f"{uuid5(NAMESPACE_OID, ascii((task_id, pid)))}.outcome")
 
 
 def _get_attempt(task: Task, task_id: str) -> Attempt | None:

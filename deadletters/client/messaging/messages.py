@@ -219,8 +219,8 @@ def is_sent_by_beat(headers: Mapping[str, Any], properties: Mapping[str, Any], t
         return False
     if PERIODIC_HEADER in headers:
         return bool(headers[PERIODIC_HEADER] == task_id)
-    # Without that header, look for other marks. Recent versions of Celery set `celery_beat_task`. django-celery-beat
-    # sets `periodic_task_name`, which its older versions send as a property.
+    # Without that header, look for other marks. Celery sets `celery_beat_task`. django-celery-beat sets
+    # `periodic_task_name`, which its older versions send as a property.
     if not (headers.get("celery_beat_task") or headers.get("periodic_task_name") or "periodic_task_name" in properties):
         return False
     # These marks have no task ID, so this task may have inherited them from a periodic task that sent it. It would then
@@ -238,7 +238,7 @@ def is_redelivered(message: Message) -> bool:
 def may_be_redelivered(message: Message) -> bool:
     """Return True if the broker has delivered this message before, or if that is unknown.
 
-    It can be unknown on SQS, because older versions of kombu do not always request the receive count.
+    It can be unknown on SQS, because kombu does not get the receive count if `fetch_message_attributes` has "All".
     """
     sqs_message = message.delivery_info.get("sqs_message")
     if sqs_message:

@@ -46,7 +46,7 @@ PICKLE_ADVICE = (
 )
 
 _DROPPED_HEADERS = ("CC", "BCC", "x-deduplication-header", "redelivered")
-# kombu 5.7's SQS transport accepts both spellings of the delay.
+# kombu's SQS transport accepts both spellings of the delay.
 _DROPPED_PROPERTIES = ("expiration", "DelaySeconds", "delay_seconds", "MessageDeduplicationId")
 _ADVICE = "Correct that, or choose another destination."
 

@@ -5,7 +5,7 @@ If the worker's disk is deleted with it, as a container's is, these log lines ar
 
 import threading
 import time
-from itertools import islice
+from itertools import batched, islice
 
 from deadletters.client.logs import log
 from deadletters.client.storage.spool import MAX_LOGGED, Spool, describe
@@ -58,8 +58,7 @@ class UnsentLog:
 
     def _write_lines(self, names: list[str]) -> None:
         names = names[: MAX_LOGGED - self.count]
-        for start in range(0, len(names), NAMES_PER_LINE):
-            line = names[start : start + NAMES_PER_LINE]
+        for line in batched(names, NAMES_PER_LINE, strict=False):
             # The numbers make each line unique, so that the logger does not suppress it as a repeat.
             log.error("Not sent so far (%d to %d): %s", self.count + 1, self.count + len(line), ", ".join(line))
             self.count += len(line)

@@ -384,7 +384,7 @@ def test_a_letter_with_few_properties_can_be_recovered(celery, lea):
 def test_an_exception_that_the_process_was_already_handling_is_not_the_outcome_of_a_task():
     with Celery(set_as_current=False, fixups=[]) as app:
         task = app.task(uuid4, name="succeed", shared=False)
-        trace = ObservedTrace(build_tracer(task.name, task, app=app), Attempt(task.name, "id", None), "")
+        trace = ObservedTrace(build_tracer(task.name, task, app=app), Attempt(task.name, "id", None))
         try:
             raise ConnectionError("Celery forks pool processes while it handles this")
         except ConnectionError:

@@ -64,7 +64,7 @@ def run(app):
             excluded_errors=name_classes(excluded),
             follows_delivery=follows_delivery,
         )
-        trace = ObservedTrace(build_tracer(task.name, task, app=app), attempt, "")
+        trace = ObservedTrace(build_tracer(task.name, task, app=app), attempt)
         result = trace("id", [], {}, {"id": "id", "delivery_info": {}})
         return pickle.loads(pickle.dumps(result.outcome)) if isinstance(result, TraceResult) else None
 

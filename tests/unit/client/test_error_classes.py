@@ -26,7 +26,7 @@ def test_error_is_excluded_by_a_class_or_its_path_but_not_by_its_cause(tmp_path,
     capture, error = Capture(tmp_path, "", Options(exclude=[value])), json.JSONDecodeError("No", "", 0)
     error.__context__ = error.__cause__ = KeyError()
 
-    outcome = Outcome.load(Outcome.from_error(error).dump())
+    outcome = Outcome.from_error(error)
 
     assert bool(capture.get_excluded_errors(None).intersection(outcome.error_classes)) == matches
     assert not capture.is_excluded("shop.charge")
