@@ -1,12 +1,13 @@
 """The Django app of the queues. At start-up, it validates the settings, imports handlers and connects signals."""
 
-from celery.signals import beat_init
+from celery.signals import beat_init, worker_init
 from django.apps import AppConfig
 from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.signals import connection_created
 from django.db.models.signals import post_migrate, pre_migrate
 from django.utils.module_loading import autodiscover_modules
 
+from deadletters.common.embedded_beat import prepare_embedded_beat
 from deadletters.common.interpreter import require_eager_imports
 
 try:
@@ -43,4 +44,5 @@ class QueuesConfig(AppConfig):
         pre_migrate.connect(migrating.before_migrate, sender=self)
         post_migrate.connect(bootstrap.after_migrate, sender=self)
         beat_init.connect(schedule.add_to_beat)
+        worker_init.connect(prepare_embedded_beat)
         fixtures.connect_receivers()

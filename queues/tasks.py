@@ -16,7 +16,6 @@ from functools import partial, wraps
 from typing import Any
 from uuid import NAMESPACE_URL, uuid5
 
-import django
 from celery import Task, shared_task
 from celery.signals import celeryd_after_setup, worker_process_shutdown, worker_ready
 from django.db import Error
@@ -170,23 +169,6 @@ def load_before_fork(**_: Any) -> None:
     get_rules_version()
     dead_letter_store()
     classifiers()
-
-
-class _DjangoSetup:
-    """An object that sets Django up when it is unpickled."""
-
-    def __reduce__(self) -> tuple[Callable[[], None], tuple[()]]:
-        return django.setup, ()
-
-
-@celeryd_after_setup.connect
-def set_up_embedded_beat(instance: Any, **_: Any) -> None:
-    """Make the beat process of `celery worker --beat` set Django up if it is spawned, or it would lack our entries.
-
-    Celery sends no signal in that process before it loads the scheduler, but it does unpickle the process's attributes.
-    """
-    if instance.beat:
-        instance.beat.django_setup = _DjangoSetup()
 
 
 @worker_ready.connect

@@ -16,6 +16,7 @@ from deadletters.client.logs import log
 from deadletters.client.sending.reporter import Dashboard
 from deadletters.client.storage.capture import Capture, Options
 from deadletters.client.storage.directories import SpoolLocation
+from deadletters.common.embedded_beat import prepare_embedded_beat
 from deadletters.common.interpreter import require_eager_imports
 
 Connection = tuple[Capture, Dashboard]
@@ -87,6 +88,7 @@ def connect(
 
     setattr(app, _OPENER, open_remote)
     signals.beat_init.connect(_on_beat_init)
+    signals.worker_init.connect(prepare_embedded_beat)
     signals.worker_init.connect(_on_worker_init)
     signals.worker_ready.connect(_warn_unless_capturing)
 
