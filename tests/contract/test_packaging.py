@@ -100,7 +100,7 @@ def test_requirements_leave_versions_and_builds_to_the_host():
     optional = [line for name in ("alerts", "api", "kafka", "sqs") for line in extras[name]]
     requirements = [*PYPROJECT["project"]["dependencies"], *optional]
 
-    assert [line for line in requirements if not re.fullmatch(r"[\w-]+>=[\d.]+", line)] == ["celery>=5.3.6,<6"]
+    assert [line for line in requirements if not re.fullmatch(r"[\w-]+>=[\d.]+", line)] == ["celery>=5.7,<6"]
 
 
 def test_no_message_suggests_installing_the_package_by_name() -> None:
