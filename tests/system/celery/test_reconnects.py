@@ -108,11 +108,12 @@ def test_outcomes_survive_an_outage_of_the_broker(deploy, setup, returns, settin
     link.unlink()
     project.deployment.signal_worker(signal.SIGUSR2)
     log = project.deployment.directory / "worker.log"
-    # Celery 5.7 may shut down if it cannot give an unacknowledged message back to Redis.
+    # Celery may shut down if it cannot give an unacknowledged message back to Redis.
     eventually(lambda: re.search("Cannot connect|Unrecoverable", log.read_text()), "the worker notices the outage")
     project.release()
     if returns:
         link.symlink_to(valkey)
+        project.deployment.restart_worker()
         project.wait_for_letter(late)
         project.wait_for("finished", project.send("succeed"))
     project.deployment.stop_worker()

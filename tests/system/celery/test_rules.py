@@ -104,7 +104,7 @@ def test_task_is_not_blamed_for_the_error_that_is_stopping_its_solo_worker(deplo
     deployment = deploy(Setup("solo", "classic", "redis"))
     wait_until_running(deployment)
     with deployment.pause_tasks():
-        deployment.call("send", ["broken_errback", "succeed", "fail"])
+        deployment.call("send", ["broken_on_failure", "succeed", "fail"])
     deployment.stop_worker(signal_number=None)  # It runs the tasks that it has prefetched while it exits.
     assert any(record["event"] == "finished" for record in deployment.ledger.read())
     deployment.fix()
@@ -113,9 +113,8 @@ def test_task_is_not_blamed_for_the_error_that_is_stopping_its_solo_worker(deplo
     eventually(DeadLetter.objects.filter(message_type="marker").exists, "the marker is imported")
 
     letters = DeadLetter.objects.exclude(message_type="marker")
-    assert [(row.message_type, "CardDeclined" in row.error_text.splitlines()[0]) for row in letters] == [
-        ("fail", True)
-    ] * 2
+    errors = sorted((letter.message_type, "CardDeclined" in letter.error_text.splitlines()[0]) for letter in letters)
+    assert errors == [("broken_on_failure", True), ("fail", True)]
 
 
 @pytest.mark.parametrize(
