@@ -58,7 +58,7 @@ class UnsentLog:
 
     def _write_lines(self, names: list[str]) -> None:
         names = names[: MAX_LOGGED - self.count]
-        for line in batched(names, NAMES_PER_LINE, strict=False):
+        for line in batched(names, NAMES_PER_LINE):
             # The numbers make each line unique, so that the logger does not suppress it as a repeat.
             log.error("Not sent so far (%d to %d): %s", self.count + 1, self.count + len(line), ", ".join(line))
             self.count += len(line)
