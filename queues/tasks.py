@@ -149,8 +149,7 @@ def send(task: Task, message_type: str, payload: Any, stream: str | None = None)
     if task_id:  # A task's ID can be any text.
         message_id = as_uuid(str(task_id)) or uuid5(NAMESPACE_URL, f"queues.send/{task_id}")
     message = NewMessage(type=message_type, payload=payload, stream=stream, id=message_id)
-    with connect_for_short_queries():  # Celery never replaces a broken connection in a spawned process.
-        inbox.send_rows([inbox.build_row(message, is_periodic=True)])
+    inbox.send_rows([inbox.build_row(message, is_periodic=True)])
 
 
 @celeryd_after_setup.connect

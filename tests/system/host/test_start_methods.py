@@ -15,10 +15,6 @@ def copy_app(task):
     print("Copied " + pickle.loads(pickle.dumps(task.app)).main)
 """
 SEND_TASK = "from mysite.celery import app; app.send_task({!r}, {!r}, queue='inbox')"
-END_SESSIONS = """
-SELECT pg_terminate_backend(pid) FROM pg_stat_activity
- WHERE datname = current_database() AND usename = current_user AND pid <> pg_backend_pid()
-"""
 
 
 @pytest.fixture(params=["fork", "spawn"])
@@ -41,16 +37,6 @@ def test_beat_inside_the_worker_sends_the_ticks(host):
     eventually(lambda: "(queues.tick)" in read_output(host), "beat sends a tick")
     statement = "SELECT 1 FROM queues_due_work WHERE name = 'apply retention' AND succeeded_at IS NOT NULL"
     eventually(lambda: host.query(statement), "a periodic job has run")
-
-
-def test_scheduled_send_survives_the_loss_of_its_connection(host):
-    start_worker(host)
-    statement = "SELECT 1 FROM wh_inbox WHERE event_data = %s"
-
-    for payload in ("1", "2"):
-        host.evaluate(SEND_TASK.format("queues.send", ["shop.Order", int(payload)]))
-        eventually(lambda payload=payload: host.query(statement, [payload]), "the message is queued")
-        host.query(END_SESSIONS)
 
 
 def test_task_can_pickle_its_app(host):

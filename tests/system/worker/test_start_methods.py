@@ -171,13 +171,16 @@ def test_worker_waits_for_a_broker_that_is_down_at_its_start(cluster):
     cluster.wait_for_periodic_jobs()
 
 
-def test_task_gets_a_new_connection_after_a_restart_of_the_database(cluster):
-    cluster.start_worker()
-    for payload in unique_payloads(2):
-        cluster.run_python(SEND_TASK.format("shop.send", ["test.Good", payload]))
-        cluster.assert_handled_once([payload])
-        cluster.servers.postgres.stop()
-        cluster.servers.postgres.start()
+def test_task_gets_a_new_connection_after_an_earlier_task_has_lost_its_own(cluster):
+    (payload,) = unique_payloads(1)
+    cluster.start_worker(queues="shop")
+
+    cluster.run_python(
+        "from tests.system.worker.shop.tasks import lose_connection, send; lose_connection.apply_async(queue='shop');"
+        f" send.apply_async(['test.Good', {payload!r}], queue='shop')"
+    )
+
+    eventually(lambda: cluster.get_queued([payload]), "the second task has sent its message")
 
 
 def test_task_that_a_pool_process_starts_goes_to_a_queue_of_the_worker(cluster):

@@ -3,6 +3,7 @@
 import time
 
 from celery import shared_task
+from django.db import connection
 
 import queues
 from tests.system.worker.shop.handlers import get_path, wait_for_gate
@@ -14,6 +15,12 @@ def work(payload):
         file.write(f"task {payload}\n")
     wait_for_gate()
     time.sleep(0.2)
+
+
+@shared_task(name="shop.lose_connection")
+def lose_connection():
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT pg_terminate_backend(pg_backend_pid())")
 
 
 @shared_task(name="shop.send")
