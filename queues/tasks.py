@@ -16,9 +16,10 @@ from functools import partial, wraps
 from typing import Any
 from uuid import NAMESPACE_URL, uuid5
 
+from billiard import get_start_method
 from celery import Task, shared_task
-from celery.signals import celeryd_after_setup, worker_process_shutdown, worker_ready
-from django.db import Error
+from celery.signals import celeryd_after_setup, task_postrun, worker_process_init, worker_process_shutdown, worker_ready
+from django.db import Error, close_old_connections
 from django.db.models import Exists, Q
 
 from queues import inbox
@@ -194,6 +195,18 @@ def create_partitions() -> None:
     """Create the delivery log's monthly partitions before the worker needs them."""
     with connect_for_short_queries():
         partitions.create_upcoming(conf().delivery_log_months_ahead)
+
+
+@worker_process_init.connect
+def close_connections_if_spawned(**_: Any) -> None:
+    """Celery closes a task's connections only in a forked process. In a spawned one, a lost connection would stay."""
+    if get_start_method() != "fork":
+        task_postrun.connect(_close_old_connections)
+
+
+def _close_old_connections(sender: Task, **_: Any) -> None:
+    if not sender.request.is_eager:
+        close_old_connections()
 
 
 @worker_process_shutdown.connect

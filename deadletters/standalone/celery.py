@@ -5,8 +5,8 @@ import os
 from pathlib import Path
 from typing import Any
 
-from celery import Celery, Task
-from celery.signals import import_modules, setup_logging, task_postrun, worker_init, worker_ready
+from celery import Celery
+from celery.signals import import_modules, setup_logging, worker_init, worker_ready
 
 from queues.conf import conf
 
@@ -51,15 +51,6 @@ def share_memory_with_pool(**_: Any) -> None:
 def share_default_queue(**_: Any) -> None:
     """Turn the default queue into a setting of the app. A spawned pool process does not get the app's defaults."""
     app.conf.task_default_queue = app.conf.task_default_queue
-
-
-@task_postrun.connect  # type: ignore[untyped-decorator]
-def close_connections(sender: Task, **_: Any) -> None:
-    """Give the next task a working database connection. Celery does this itself only in a forked pool process."""
-    from django.db import close_old_connections  # The launcher imports this module, but not the ORM.
-
-    if not sender.request.is_eager:
-        close_old_connections()
 
 
 @worker_ready.connect  # type: ignore[untyped-decorator]
