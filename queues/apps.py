@@ -7,6 +7,7 @@ from django.db.backends.signals import connection_created
 from django.db.models.signals import post_migrate, pre_migrate
 from django.utils.module_loading import autodiscover_modules
 
+import queues
 from deadletters.common.embedded_beat import prepare_embedded_beat
 from deadletters.common.interpreter import require_eager_imports
 
@@ -33,6 +34,8 @@ class QueuesConfig(AppConfig):
         from queues.setup import bootstrap, checks, definitions, fixtures, migrating  # noqa: F401
         from queues.workers import schedule
 
+        for name in queues.__all__:  # `mock.patch` would take an unresolved lazy import for the object to imitate.
+            getattr(queues, name)
         conf()  # Invalid settings fail at start-up rather than at the first message.
         registry.reserve_celery_queues(lambda: conf().get_celery_queues())
         autodiscover_modules("handlers")

@@ -73,6 +73,15 @@ def test_public_name_is_listed_before_django_starts_and_imported_on_first_use(pa
     assert result.returncode == 0, result.stderr
 
 
+def test_async_function_can_be_mocked_before_its_first_use():
+    result = run_python(
+        "import asyncio, django, queues; from unittest import mock; django.setup();"
+        " mock.patch('queues.asend').start(); asyncio.run(queues.asend('shop.Order', 1))"
+    )
+
+    assert result.returncode == 0, result.stderr
+
+
 def test_admin_does_not_load_its_services_when_django_starts():
     modules = set(run_python("import django; django.setup()").stdout.split())
 
