@@ -56,7 +56,8 @@ def test_wheel_contains_exactly_the_client_and_the_common_code(wheel):
 def test_wheel_requires_only_celery_and_has_the_versions_of_the_full_project(wheel):
     client, project = read_distribution(wheel), PYPROJECT["project"]
 
-    floors = [line for line in project["dependencies"] if line.startswith(("amqp>", "billiard>", "celery>", "kombu>"))]
+    names = ("amqp>", "billiard>", "celery>", "kombu>", "packaging>")
+    floors = [line for line in project["dependencies"] if line.startswith(names)]
     assert set(map(Requirement, client.requires)) == set(map(Requirement, floors))
     assert (client.version, client.metadata["Requires-Python"]) == (compute_version(), project["requires-python"])
 
