@@ -142,7 +142,7 @@ def _describe_crontab(expression: str) -> str:
     options = Options()
     options.locale_code = "en_US"  # The default is the server's locale.
     options.use_24hour_time_format = True
-    # cron-descriptor 2 joins the two day fields with "or", as cron does. Celery needs both, so describe them apart.
+    # cron-descriptor 2 joins the two day fields with "or", but in Celery both must match. So describe them apart.
     other_fields, _space, day_of_week = expression.rpartition(" ")
     words = ExpressionDescriptor(f"{other_fields} *", options).get_description()
     weekdays = ExpressionDescriptor(f"* * * * {day_of_week}", options).get_description(DescriptionTypeEnum.DAYOFWEEK)

@@ -13,6 +13,8 @@ from django.views.generic import RedirectView
 
 from deadletters.standalone.accounts import views
 
+_IMAGE_SOURCES = [*settings.SECURE_CSP.get("img-src", [CSP.SELF]), "data:"]
+
 urlpatterns: list[URLPattern | URLResolver] = [
     path("login/", views.LoginView.as_view(), name="login"),
     path("login/", views.LoginView.as_view(), name="account_login"),  # The name that allauth reverses.
@@ -29,7 +31,7 @@ urlpatterns: list[URLPattern | URLResolver] = [
     # The QR code on this page is a data URL.
     path(
         "2fa/totp/activate/",
-        csp_override(settings.SECURE_CSP | {"img-src": [CSP.SELF, "data:"]})(views.ActivateTOTPView.as_view()),
+        csp_override(settings.SECURE_CSP | {"img-src": _IMAGE_SOURCES})(views.ActivateTOTPView.as_view()),
         name="mfa_activate_totp",
     ),
     path("2fa/", include("allauth.mfa.urls")),
