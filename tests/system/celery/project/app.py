@@ -1,5 +1,6 @@
 """The Celery app of the sample project, with the instrumentation of its set-up."""
 
+import gc
 import os
 import signal
 import socket
@@ -17,6 +18,13 @@ app.set_default()
 
 if SETUP.start_method == "spawn":  # As on macOS, this also applies to the process of `worker --beat`.
     billiard.set_start_method("spawn", force=True)
+
+
+@signals.worker_process_init.connect
+def shorten_garbage_collections(**_: Any) -> None:
+    """A full collection in a new process can outlast a soft time limit, whose exception Python would then ignore."""
+    gc.freeze()
+
 
 if SETUP.is_remote and settings.PROJECT["captures"]:
     from deadletters.client import connect
