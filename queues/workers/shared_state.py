@@ -23,7 +23,7 @@ _CONF_KEY = "_queues_worker_state"  # Celery's reports omit a key that starts wi
 
 @dataclass(frozen=True, kw_only=True)
 class WorkerState:
-    """What every process of a Celery worker knows about that worker. A change to a `ctypes` value reaches them all."""
+    """The state of one Celery worker. A change to a `ctypes` value reaches all of its processes."""
 
     worker_id: UUID | None = None
     """None outside a Celery worker."""
