@@ -59,6 +59,10 @@ ACTIONS = {
         gettext_lazy("Close duplicate"),
         gettext_lazy("Closed %(target)s, because the same call returned without an error in another letter"),
     ),
+    "hold_older_run": (
+        gettext_lazy("Hold an older run"),
+        gettext_lazy("Held %(target)s, because a newer run of its schedule was recovered"),
+    ),
     "release_refused": (
         gettext_lazy("Release after a refusal"),
         gettext_lazy("Released %(target)s after a refused recovery, because the build or the destination has changed"),

@@ -170,6 +170,7 @@ def _serialize_failed(message: FailedMessage, load_secrets: Callable[[], Mapping
         "attempts": message.attempts,
         "blocks_stream": message.blocks_stream,
         "is_unordered": message.is_unordered,
+        "is_coalescing": message.is_coalescing,
         "fingerprint": fingerprint.value,
         "fingerprint_version": fingerprint.version,
         "error_class": fingerprint.error_class,

@@ -256,6 +256,7 @@ HOLD_DECISIONS = {
     HoldReason.INSPECT: Decision.INSPECT,
     HoldReason.NOTED: Decision.INSPECT,
     HoldReason.NO_OUTCOME: Decision.INSPECT,
+    HoldReason.OLDER_RUN: Decision.INSPECT,
     HoldReason.REFUSED: Decision.REFUSED,
     HoldReason.NEEDS_BUILD: Decision.REFUSED,
     HoldReason.EXHAUSTED: Decision.EXHAUSTED,

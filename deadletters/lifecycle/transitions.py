@@ -28,6 +28,7 @@ _HOLDS_AFTER_RESTORE: dict[str | None, HoldReason] = {
     HoldReason.INSPECT: HoldReason.INSPECT,
     HoldReason.NOTED: HoldReason.INSPECT,
     HoldReason.NO_OUTCOME: HoldReason.INSPECT,
+    HoldReason.OLDER_RUN: HoldReason.INSPECT,
     HoldReason.REFUSED: HoldReason.REFUSED,
     HoldReason.NEEDS_BUILD: HoldReason.REFUSED,
 }

@@ -68,7 +68,7 @@ class Decision(StrEnum):
     DUPLICATE = (
         "duplicate",
         _AUTOMATIC,
-        _("Only the newest of identical calls is sent, and its success closes the others."),
+        _("Only the newest of identical calls is sent, and its success closes or holds the others."),
     )
     IN_RUN = "in_run", _AUTOMATIC, _("A run will send the task in its turn.")
     AWAITS_GROUP = "awaits_group", _AUTOMATIC, _("Policies apply as soon as a worker has grouped this failure.")

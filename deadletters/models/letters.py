@@ -128,6 +128,7 @@ class HoldReason(models.TextChoices):
     REFUSED = "refused", gettext_lazy("Recovery refused")
     NEEDS_BUILD = "needs_build", gettext_lazy("Needs a new build")
     NO_OUTCOME = "no_outcome", gettext_lazy("No result")
+    OLDER_RUN = "older_run", gettext_lazy("Older run of a schedule")
     EXHAUSTED = "exhausted", gettext_lazy("Automatic recovery ended")
 
 

@@ -72,6 +72,7 @@ class ItemReason(models.TextChoices):
     # Identical calls.
     DUPLICATE_CLOSED = "duplicate_closed", _("closed as a duplicate, because the newest identical call was recovered")
     DUPLICATE_DIFFERS = "duplicate_differs", _("left open, because the newest call had other parameter names")
+    OLDER_RUN = "older_run", _("held, because a newer run of the schedule was recovered")
     DUPLICATE_UNKNOWN = "duplicate_unknown", _("an identical call has no known result, and may still be running")
 
     # Runs with a JSON Patch.

@@ -6,6 +6,9 @@ Letters are identical calls if they would run the same task with the same argume
 1. Before sending, `skip_older` or `skip_older_periodic` marks the older items as skipped. Their letters stay open.
 2. When the newest has been recovered, `close_older` gives up the older letters as its duplicates.
 
+The runs of a `queues.send` schedule are an exception. Their handler gets each message's `sent_at`, so it may bill
+another day in each run. An automatic run therefore holds the older letters, unless the handler has `coalesce=True`.
+
 The caller of each function must have locked the run.
 
 In the SQL, `i` is an item and `l` is its letter. Two kinds of planner hint do not change the results:
@@ -15,6 +18,7 @@ In the SQL, `i` is an item and `l` is its letter. Two kinds of planner hint do n
 """
 
 from collections import defaultdict
+from collections.abc import Mapping
 from enum import Enum, auto
 from uuid import UUID
 
@@ -23,7 +27,7 @@ from deadletters.base.timeouts import statement_timeout
 from deadletters.contents.payloads.letters import PARAMETERS
 from deadletters.lifecycle.rules import Event
 from deadletters.lifecycle.transitions import apply_event
-from deadletters.models import DeadLetter, Decision, Disposition, ItemState, RecoveryRun, RecoveryStatus
+from deadletters.models import DeadLetter, Decision, Disposition, HoldReason, ItemState, RecoveryRun, RecoveryStatus
 from deadletters.models.letters import PERIODIC_SQL
 from deadletters.models.run_reasons import ItemReason
 from deadletters.recovery import store
@@ -32,6 +36,9 @@ from queues.db import execute, fetch_all
 
 BATCH_SIZE = 1_000
 LOCK_TIMEOUT_SECONDS = 2
+
+# The letter `l` is a run of a schedule, and no other run is known to do its work.
+_HAS_OWN_WORK_SQL = "(l.metadata ? 'is_periodic' AND (l.source_row ? 'is_coalescing') IS NOT TRUE) IS TRUE"
 
 # Checks whether the letter of item `i` may be sent. `r.rejection` is NULL if so, and otherwise a reason such as 'held'
 # or 'changed'. `r` has no row if the letter has been deleted. The arguments mean:
@@ -60,7 +67,8 @@ UPDATE deadletters_recovery_items SET state = 'skipped', reason = 'duplicate', e
 
 # Skips a waiting item of a periodic task in either of these cases:
 # - `rank > 1`: the run has a newer letter of the same call.
-# - `has_run_since`: the item's letter failed, and after that the run sent an identical call, which succeeded.
+# - `has_run_since`: the item's letter failed, and after that the run sent an identical call, which succeeded and
+#   has done its work.
 #
 # `ranked` has only the letters that have succeeded or still can. Either the item is waiting, in flight or recovered, or
 # the letter is open (`PENDING`) and scheduled for another recovery.
@@ -69,7 +77,8 @@ WITH ranked AS (
     SELECT i.item_id, row_number() OVER (
            PARTITION BY i.call_id ORDER BY l.first_dead_lettered_at DESC, l.dead_letter_id DESC) AS rank,
            l.first_dead_lettered_at
-           <= max(i.sent_at) FILTER (WHERE i.state = 'recovered') OVER (PARTITION BY i.call_id) AS has_run_since
+           <= max(i.sent_at) FILTER (WHERE i.state = 'recovered') OVER (PARTITION BY i.call_id)
+           AND NOT {_HAS_OWN_WORK_SQL} AS has_run_since
       FROM deadletters_recovery_items i
      CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = i.dead_letter_id LIMIT 1) l
      WHERE i.run_id = %s AND i.state <> 'skipped' AND i.call_id IS NOT NULL
@@ -98,13 +107,16 @@ SELECT item_id, dead_letter_id, newest::uuid
  LIMIT %s
 """
 
-# Sets the final reason of each skipped duplicate: 'duplicate_closed' if its letter may be given up, and otherwise
-# 'held', 'changed' or 'gone' (deleted).
+# Sets the final reason of each skipped duplicate: 'duplicate_closed' if its letter may be given up, 'older_run' if it
+# must be held instead, and otherwise 'held', 'changed' or 'gone' (deleted).
 _SET_REASON_SQL = f"""
 UPDATE deadletters_recovery_items i
    SET reason = coalesce((
        SELECT CASE WHEN r.rejection = 'held' THEN 'held'
-                   WHEN r.rejection IS NOT NULL THEN 'changed' ELSE 'duplicate_closed' END
+                   WHEN r.rejection IS NOT NULL THEN 'changed'
+                   WHEN %(is_automatic)s AND (SELECT {_HAS_OWN_WORK_SQL} FROM wh_dead_letters l
+                                               WHERE l.dead_letter_id = i.dead_letter_id) THEN 'older_run'
+                   ELSE 'duplicate_closed' END
          FROM {_REJECTION_SQL}), 'gone')
  WHERE i.item_id = ANY (%(items)s)
 RETURNING i.dead_letter_id, i.reason
@@ -130,7 +142,7 @@ def skip_older_periodic(run: RecoveryRun) -> None:
 
 
 def close_older(run: RecoveryRun) -> CloseResult:
-    """Give up a batch of the letters that the run has skipped as duplicates of a call that is now recovered.
+    """Give up or hold a batch of the letters that the run has skipped as duplicates of a call that is now recovered.
 
     A letter is left unchanged in these cases, and its item's `reason` says why:
 
@@ -161,11 +173,24 @@ def close_older(run: RecoveryRun) -> CloseResult:
     }
     run.items.filter(pk__in=differing_item_ids).update(reason=ItemReason.DUPLICATE_DIFFERS)
 
-    # Give up the remaining letters, unless they are held or have changed.
+    _give_up_or_hold(run, list(set(item_ids) - differing_item_ids), newest_ids)
+    return CloseResult.BATCH_PROCESSED
+
+
+def _give_up_or_hold(run: RecoveryRun, item_ids: list[UUID], newest_ids: Mapping[UUID, UUID]) -> None:
+    """Give up or hold the locked letters of skipped items, unless they are already held or have changed.
+
+    `newest_ids` maps the ID of each letter to that of the recovered letter of the same call.
+    """
     letters_by_newest_id: defaultdict[UUID, list[UUID]] = defaultdict(list)
     entries = []
-    identical_item_ids = list(set(item_ids) - differing_item_ids)
-    params = {"items": identical_item_ids, "include_held": False, "confirmed_at": run.confirmed_at}
+    older_run_ids = []
+    params = {
+        "items": item_ids,
+        "is_automatic": run.is_automatic,
+        "include_held": False,
+        "confirmed_at": run.confirmed_at,
+    }
     # A build retry also sends letters that are held for having reached their policy's limit, so it gives up held
     # duplicates too. A letter stays held if its group was held after the run was created.
     if run.is_build_retry:
@@ -175,11 +200,15 @@ def close_older(run: RecoveryRun) -> CloseResult:
             newest_id = newest_ids[letter_id]
             letters_by_newest_id[newest_id].append(letter_id)
             entries.append({"dead_letter_id": letter_id, "after": {"duplicate_of": str(newest_id)}})
+        elif reason == ItemReason.OLDER_RUN:
+            older_run_ids.append(letter_id)
     for newest_id, letter_ids in letters_by_newest_id.items():
         given_up = DeadLetter.objects.filter(pk__in=apply_event(letter_ids, Event.GIVE_UP))
         given_up.update(operator_disposition=Disposition.MARK_PERMANENTLY_FAILED, duplicate_of=newest_id)
-    log.record_many(entries, actor=log.Actor(name=run.actor, id=run.actor_id), action="close_duplicate")
-    return CloseResult.BATCH_PROCESSED
+    actor = log.Actor(name=run.actor, id=run.actor_id)
+    log.record_many(entries, actor=actor, action="close_duplicate")
+    held_ids = apply_event(older_run_ids, Event.HOLD, HoldReason.OLDER_RUN)
+    log.record_many([{"dead_letter_id": letter_id} for letter_id in held_ids], actor=actor, action="hold_older_run")
 
 
 def _have_same_names(first: str, second: str) -> bool:

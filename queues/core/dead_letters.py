@@ -42,6 +42,7 @@ class FailedMessage:
         lease_token: Identifies the drainer's lease. If the drainer has lost that lease, the message stays in its queue.
         blocks_stream: Block the message's stream until the dead letter is resolved.
         is_unordered: The letter may be recovered before or after the other letters of its stream.
+        is_coalescing: The handler has `coalesce=True`, so one call does the work of all equal messages.
         may_have_secrets: False if the payload and headers are known to have no secrets. The store then need not load
             them to mask the error.
         runs_once: The handler is not atomic and has one attempt, so it is not safe to repeat.
@@ -61,6 +62,7 @@ class FailedMessage:
     lease_token: UUID
     blocks_stream: bool = False
     is_unordered: bool = False
+    is_coalescing: bool = False
     may_have_secrets: bool = True
     runs_once: bool = False
     is_retry_forbidden: bool = False

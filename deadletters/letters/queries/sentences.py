@@ -76,6 +76,7 @@ _NAMING = (Decision.LINKED_TASK, Decision.STREAM_BLOCKED)
 _HOLD_NOTES: Mapping[str | None, Any] = {
     HoldReason.RESTORED: _("The database was restored from a backup."),
     HoldReason.NO_OUTCOME: _("No result of the last recovery has arrived."),
+    HoldReason.OLDER_RUN: _("A newer run of the schedule has succeeded, but may not have done this run's work."),
     HoldReason.NEEDS_BUILD: _("A worker could not run the task. Deploying another build to all workers ends the hold."),
 }
 

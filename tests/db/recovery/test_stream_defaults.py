@@ -9,7 +9,6 @@ from deadletters.lifecycle.decisions import decide
 from deadletters.live_queues.services import dead_letter
 from deadletters.models import DeadLetter, Decision
 from deadletters.models.letters import ALERT_MESSAGE_TYPE
-from deadletters.notes.services import add_note_and_hold
 from queues import Terminal, handles, publish, send, tasks
 from queues.core.sources import INBOX, OUTBOX
 from queues.db import fetch_all
@@ -145,49 +144,6 @@ def test_letters_of_other_streams_need_attention_until_the_first_is_decided(open
     assert count_by_kind() == {"automatic": 2}
     shop.work(3)
     assert shop.completed == [1, 2]
-
-
-def fail_runs(shop, payloads, stream, error):
-    shop.deploy("2.0", error, minutes=0)
-    for payload in payloads:
-        send_on_schedule(ORDER, payload, stream)
-        shop.use_attempts()
-    assert DeadLetter.objects.count() == len(payloads)
-
-
-@pytest.mark.parametrize("stream", [None, "nightly"])
-@pytest.mark.parametrize("error", [BUG, OUTAGE], ids=["deploy", "outage"])
-def test_failed_runs_of_a_schedule_are_repeated_once(open_shop, stream, error):
-    shop = open_shop()
-    fail_runs(shop, [7] * 10, stream, error)
-
-    shop.deploy("3.0" if error is BUG else "2.0", minutes=4)
-
-    assert shop.completed == [7]
-    assert DeadLetter.objects.exclude(duplicate_of=None).count() == 9
-
-
-@pytest.mark.parametrize("error", [BUG, OUTAGE], ids=["deploy", "outage"])
-def test_two_schedules_of_one_stream_are_each_repeated_once_and_in_order(open_shop, error):
-    shop = open_shop()
-    fail_runs(shop, [7, 8] * 3, "nightly", error)
-
-    shop.deploy("3.0" if error is BUG else "2.0", minutes=5)
-
-    assert shop.completed == [7, 8]
-    assert DeadLetter.objects.exclude(duplicate_of=None).count() == 4
-
-
-@pytest.mark.parametrize(("noted", "completed"), [(0, [7, 8]), (2, [8])], ids=["oldest", "newest"])
-def test_note_on_a_scheduled_run_also_holds_its_older_runs(open_shop, operator, noted, completed):
-    shop = open_shop()
-    fail_runs(shop, [7, 7, 7, 8], None, BUG)
-    letter = DeadLetter.objects.order_by("first_dead_lettered_at")[noted]
-    add_note_and_hold(dead_letter_id=letter.pk, user=operator, text="Ran it by hand")
-
-    shop.deploy("3.0", minutes=4)
-
-    assert sorted(shop.completed) == completed
 
 
 def test_equal_messages_of_application_code_are_all_repeated(open_shop):

@@ -113,7 +113,8 @@ BEGIN
                m.source_id, m.failure_reason, m.source_reason, m.last_reported_error, m.fingerprint, m.fingerprint_version,
                coalesce(m.cause, 'operator') AS cause, coalesce(m.attempts, w.attempts) AS attempts, m.error_class, m.error_code,
                m.is_held IS TRUE AS is_held,
-               CASE WHEN m.is_unordered AND w.stream_id IS NOT NULL THEN '{"is_unordered": true}' ELSE '{}' END::jsonb AS marks,
+               CASE WHEN m.is_unordered AND w.stream_id IS NOT NULL THEN '{"is_unordered": true}' ELSE '{}' END::jsonb
+               || CASE WHEN m.is_coalescing THEN '{"is_coalescing": true}' ELSE '{}' END::jsonb AS marks,
                CASE WHEN m.include_stored_error THEN deadletters_join_errors(m.error_text, w.error)
                     ELSE m.error_text END AS error_text,
                -- w.failure_detail is from earlier attempts, and m.failure_detail from this failure. Merging keeps
@@ -131,7 +132,7 @@ BEGIN
                dead_letter_id uuid, source_id uuid, failure_reason integer, error_text text, failure_detail jsonb,
                cause text, last_reported_error text, attempts integer, fingerprint text, fingerprint_version smallint,
                include_stored_error boolean, source_reason text, error_class text, error_code text, is_held boolean,
-               is_unordered boolean)
+               is_unordered boolean, is_coalescing boolean)
          CROSS JOIN LATERAL (
                SELECT g.*, {{message_type}} AS letter_type FROM {{work}} g{{from_event}}
                 WHERE g.{{id}} = m.source_id LIMIT 1) w
@@ -293,6 +294,7 @@ END $$;
 --     is_held: a new letter starts as held by an operator.
 --     blocks_stream: block the message's stream. Defaults to true.
 --     is_unordered: saved in the letter's source_row. See deadletters_get_earlier_letter.
+--     is_coalescing: saved there too. See recovery/duplicates.py.
 -- p_lease_token: move only the messages that are leased with this token, directly or through their stream.
 -- p_force: without a token, also move messages that another instance has leased.
 --

@@ -10,6 +10,10 @@ LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
 DECLARE
     v_call_id uuid := deadletters_get_call_id(p_letter, NULL);
 BEGIN
+    -- The later letter has been recovered.
+    IF p_letter.hold_reason = 'older_run' THEN
+        RETURN true;
+    END IF;
     -- A run is sending the later letter, and has yet to close this one.
     IF EXISTS (SELECT FROM deadletters_recovery_items i
                 WHERE i.dead_letter_id = p_letter.dead_letter_id AND (i.reason = 'duplicate') IS TRUE
