@@ -1,5 +1,6 @@
 """Initialise, start and stop the embedded PostgreSQL server."""
 
+import math
 import os
 import secrets
 import shutil
@@ -13,6 +14,7 @@ from pathlib import Path
 
 import psycopg
 from psycopg.conninfo import make_conninfo
+from psycopg.pq import PGconn, Ping
 
 from deadletters.standalone.embedded import processes
 from deadletters.standalone.embedded.account import ServerUser
@@ -24,6 +26,7 @@ from deadletters.standalone.embedded.urls import DATABASE, ROLE, database_passwo
 
 SUPERUSER = "postgres"
 START_TIMEOUT_SECONDS = 60.0
+RECOVERY_NOTICE_SECONDS = 3.0
 STOP_SIGNALS: processes.StopSignals = ((signal.SIGINT, 20), (signal.SIGQUIT, 5), (signal.SIGKILL, 5))
 """SIGINT is PostgreSQL's fast shutdown. SIGQUIT is its immediate shutdown, which needs crash recovery afterwards."""
 
@@ -153,9 +156,16 @@ class Postgres:
         """
         log_offset = self.log.stat().st_size if self.log.exists() else 0
         self.process = processes.start(self.command())
+        notice_at = time.monotonic() + RECOVERY_NOTICE_SECONDS
         while self.process.poll() is None:
-            if self.is_ready():
+            status = self._ping()
+            if status is Ping.OK:
                 return True
+            if status is Ping.REJECT:  # The server runs, and its recovery may take any time.
+                deadline = time.monotonic() + START_TIMEOUT_SECONDS
+                if time.monotonic() > notice_at:
+                    sys.stderr.write(f"PostgreSQL is recovering, which can take minutes. Its log is {self.log}.\n")
+                    notice_at = math.inf
             if time.monotonic() > deadline:
                 self.stop()
                 raise StartupError(
@@ -179,11 +189,10 @@ class Postgres:
 
     def is_ready(self) -> bool:
         """Return True if the server is accepting connections, even if it rejects the password."""
-        try:
-            psycopg.connect(self._superuser_conninfo(), connect_timeout=5).close()
-        except psycopg.OperationalError as exc:
-            return "password authentication failed" in str(exc)
-        return True
+        return self._ping() is Ping.OK
+
+    def _ping(self) -> Ping:
+        return Ping(PGconn.ping(make_conninfo(self._superuser_conninfo(), connect_timeout=5).encode()))
 
     def _ensure_database(self) -> None:
         """Create the application's role and database if missing, and reset the password if it is out of date."""

@@ -269,3 +269,21 @@ def test_orphans_are_found_by_environment_marker(shared_tmp: Path) -> None:
         assert list(processes.find_orphans(shared_tmp)) == [orphan.pid]
         assert list(processes.find_orphans(shared_tmp / "other")) == []
         orphan.send_signal(signal.SIGTERM)
+
+
+@pytest.mark.slow
+def test_start_waits_until_postgres_has_recovered(shared_tmp: Path, monkeypatch: pytest.MonkeyPatch, capsys) -> None:
+    with running(shared_tmp / "data") as services:
+        write_sample(services)
+        services.postgres.stop()
+        # Recovery now outlasts the timeout, because PostgreSQL asks this slow archive for several files.
+        (services.paths.postgres / "recovery.signal").touch()
+        with (services.paths.postgres / "postgresql.auto.conf").open("a") as file:
+            file.write("restore_command = 'sleep 2; false'\nhot_standby = off\n")
+        monkeypatch.setattr("deadletters.standalone.embedded.postgres.START_TIMEOUT_SECONDS", 5)
+        capsys.readouterr()
+
+        services.postgres.start()
+
+        assert_sample_exists(services)
+        assert capsys.readouterr().err.count("recovering") == 1
