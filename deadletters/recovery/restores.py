@@ -10,6 +10,7 @@ from itertools import batched
 from typing import Any, NamedTuple
 from uuid import UUID
 
+from django.contrib.auth.base_user import AbstractBaseUser
 from django.db import transaction
 from django.db.models.functions import Now
 
@@ -20,7 +21,12 @@ from deadletters.lifecycle.rules import HELD, Event
 from deadletters.lifecycle.transitions import Cancellation, apply_event, hold_restored
 from deadletters.models import UNRESOLVED, DeadLetter, HoldReason, RecoveryRun, RunState, Schedule, TaskDelivery
 from deadletters.models.letters import DeadLetterQuerySet
-from deadletters.recovery import services
+from deadletters.recovery import joint_pauses, services
+from queues.core.sources import SOURCES
+from queues.db import execute
+from queues.models import SourcePause
+from queues.models.controls import RECOVERY
+from queues.sql import RESTORE_AUTHOR
 
 RESTORED = "The database was restored from a backup."
 MAY_HAVE_RUN = "This letter may have been recovered after that backup was taken. Check before you recover it."
@@ -66,6 +72,14 @@ def hold_backup(*, user: Any, reason: str = "") -> RestoreResult:
     # A letter may also be held for another reason. The note warns the operator who releases that hold.
     triage_unresolved(user=user, action="note", changes={"text": f"{RESTORED} {MAY_HAVE_RUN}"})
     return RestoreResult(held, len(run_ids), Cancellation(cancellation.withdrawn, cancellation.too_late))
+
+
+@transaction.atomic
+def pause_backup(*, user: AbstractBaseUser) -> None:
+    """Pause the queues and recovery in the name of `user`, whose pauses replace those of the restore's detection."""
+    execute("SELECT queues_pause_if_restored()")
+    joint_pauses.pause(user=user, targets=[RECOVERY, *SOURCES], reason=RESTORED)
+    SourcePause.with_recovery.filter(paused_by=RESTORE_AUTHOR).delete()
 
 
 def release_backup(*, user: Any, reason: str = "") -> tuple[int, int]:

@@ -78,6 +78,9 @@ def _pause(url: str) -> str:
     try:
         with psycopg.connect(url, connect_timeout=10) as connection:
             connection.execute(_PAUSE_SQL, [get_operator_name()])
+            # A dump with this function would otherwise be paused a second time, by its first worker.
+            if connection.execute("SELECT FROM pg_proc WHERE proname = 'queues_pause_if_restored'").rowcount:
+                connection.execute("SELECT queues_pause_if_restored(%s)", [get_operator_name()])
     except psycopg.Error as exc:
         return f"Its work could not be paused ({type(exc).__name__}), so start no worker before that."
     return (

@@ -10,6 +10,7 @@ from queues.perspectives import subscriptions
 from queues.routers import list_app_labels
 from queues.setup.checks import list_rebuild_warnings
 from queues.setup.migrating import has_table, is_migrated, update_definitions
+from queues.setup.restores import pause_if_restored
 from queues.store import partitions
 from queues.workers import schedule
 
@@ -23,6 +24,7 @@ def after_migrate(using: str, stdout: TextIO | None = None, **_: Any) -> None:
     update_definitions(using)
     if not is_migrated("queues", using):
         return
+    pause_if_restored()
     partitions.create_upcoming(conf().delivery_log_months_ahead)  # The monthly partitions of the delivery log
     schedule.create_database_entries(
         exclude_apps=[label for label in list_app_labels() if not is_migrated(label, using)]

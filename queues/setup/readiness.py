@@ -13,6 +13,7 @@ from psycopg.errors import InsufficientPrivilege
 from queues.logs import get_logger
 from queues.setup.checks import check_default_isolation, check_isolation_option
 from queues.setup.migrating import OLD_DATABASE_ADVICE, describe_drift, is_old_database
+from queues.setup.restores import pause_if_restored
 from queues.workers.connections import connect_for_short_queries
 
 log = get_logger(__name__)
@@ -43,8 +44,9 @@ def find_problem() -> Problem | None:
             if not isinstance(error.__cause__, InsufficientPrivilege):
                 raise
             return None  # A worker needs no access to Django's table of migrations.
-    if drift is None:
-        return None
+        if drift is None:
+            pause_if_restored()
+            return None
     cause = f"The database does not match this version of Deadletters. {drift}."
     return Problem(cause, "Run `manage.py migrate` with the newest installed version.")
 

@@ -197,6 +197,7 @@ LANGUAGE plpgsql AS $$
 DECLARE
     v_now timestamptz := clock_timestamp();
 BEGIN
+    PERFORM queues_pause_if_restored();
     IF EXISTS (SELECT FROM queues_list_pauses('{{work}}', p_lane, v_now)) THEN
         RETURN 0;
     END IF;

@@ -7,7 +7,7 @@
 --
 -- Paused lanes and destinations with an open circuit breaker are left out. These filters must never be stricter than
 -- those of queues_claim_limit_{{work}}, or polls would miss messages that can run.
--- Locks nothing.
+-- Locks: those of queues_pause_if_restored.
 CREATE FUNCTION queues_waiting_lanes_{{work}}(p_queue text, p_grace interval)
 RETURNS TABLE (lane text, is_overdue boolean) LANGUAGE plpgsql{{planned}} AS $$
 DECLARE
@@ -20,6 +20,7 @@ DECLARE
                SELECT FROM queues_circuits c
                 WHERE '{{work}}' = 'wh_outbox' AND c.name = l.name AND c.state <> 'closed' AND c.retry_at > v_now));
 BEGIN
+    PERFORM queues_pause_if_restored();  -- Otherwise an idle queue would be paused only at its next message.
     RETURN QUERY
     SELECT DISTINCT due.lane, EXISTS (SELECT FROM queues_due_lanes_{{work}}(p_queue, ARRAY[due.lane], p_grace))
       FROM queues_due_lanes_{{work}}(p_queue, v_lanes, interval '0') due

@@ -15,11 +15,9 @@ from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, a
 from deadletters.management.subcommands.import_letters import import_and_report
 from deadletters.management.subcommands.options import add_comment_option
 from deadletters.models import ConnectorState
-from deadletters.recovery import joint_pauses, restores
-from queues.core.sources import SOURCES
+from deadletters.recovery import restores
 from queues.maintenance import job_runner
 from queues.management.interrupts import explain_interrupt
-from queues.models.controls import RECOVERY
 from queues.workers.connections import MAX_RUN_SECONDS
 
 
@@ -83,7 +81,7 @@ def handle_after_restore(context: Context) -> int:
             held, stopped, cancellation = restores.hold_backup(user=context.user, reason=context.options.comment)
         finally:
             # This comes last, because a pause would put the queued recoveries of the backup in a new run.
-            joint_pauses.pause(user=context.user, targets=[RECOVERY, *SOURCES], reason=restores.RESTORED)
+            restores.pause_backup(user=context.user)
     text = f"Held {held:,} letter(s) and stopped {stopped:,} run(s). {cancellation.describe()}".strip()
     context.write_result({"held": held, "stopped": stopped, **cancellation.as_json()}, text)
     context.write_message(

@@ -31,6 +31,7 @@ DECLARE
     v_ids uuid[] := ARRAY(SELECT r.dead_letter_id FROM jsonb_to_recordset(p_requests) AS r(dead_letter_id uuid));
     v_request jsonb;
 BEGIN
+    PERFORM queues_pause_if_restored();
     BEGIN
         -- First try the whole batch at once. Any error rolls this block back.
         PERFORM 1 FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_ids) ORDER BY l.dead_letter_id FOR UPDATE;
