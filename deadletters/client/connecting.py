@@ -81,8 +81,14 @@ def connect(
 
         client = api.API(config["URL"], config["TOKEN"], config["CA_FILE"] or None)
         location = SpoolLocation(app, config["SPOOL_DIR"], client.url, client.token)
+        source = "" if location.source == location.unknown_source else location.source
         capture = Capture(
-            location.directory, config["BUILD"], capture_options, location.find_spools, location.parking_queue
+            location.directory,
+            config["BUILD"],
+            capture_options,
+            location.find_spools,
+            source=source,
+            address=[client.url],
         )
         return capture, remote.RemoteDashboard(client, capture, app)
 

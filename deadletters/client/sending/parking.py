@@ -1,314 +1,462 @@
 """Keep copies of a temporary spool's failures in the service's own broker while the dashboard is down.
 
 A container's spool is deleted with the container, and the broker is the only other store that every worker has. So
-during an outage a worker *parks* its unsent failures: it copies each of them once to a queue that no Celery worker
-consumes. After a successful heartbeat, any worker of the source *takes them back*: it sends them to the dashboard, and
-then acknowledges them.
+during an outage a worker *parks* its unsent failures: it copies them to a queue that no Celery worker consumes. After a
+successful heartbeat, any worker of the source *takes them back*: it sends them to the dashboard, and then acknowledges
+them.
 
-The files stay in the spool, so the dashboard may receive a failure twice. Both copies have the same `record_id`, by
-which it ignores the second.
+The files stay in the spool, and are parked again if the queue loses them. So the dashboard may receive a failure more
+than once. All copies have the same `record_id`, by which it ignores the later ones.
 
 A message in the queue is a JSON array of records.
 """
 
 import fcntl
 import json
-import os
 import re
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any, TextIO
+from typing import TYPE_CHECKING, Any, BinaryIO, Literal
+from uuid import uuid4
 
 from amqp.exceptions import ChannelError
 from celery import Celery
 from kombu.entity import Exchange
 
 from deadletters.client.logs import log
-from deadletters.client.messaging.brokers import describe_broker
+from deadletters.client.messaging.brokers import get_broker_addresses
 from deadletters.client.sending.backoff import Backoff
 from deadletters.client.storage.capture import Capture, get_body_bytes
-from deadletters.client.storage.spool import BATCH_SIZE, RECORD_ID, Record, describe, open_own, wrap_damaged
+from deadletters.client.storage.directories import hash_values
+from deadletters.client.storage.spool import BATCH_SIZE, RECORD_ID, Record, Spool, describe, open_own, wrap_damaged
 from deadletters.common.disks import is_temporary
-from deadletters.common.exceptions import Unpublishable
+from deadletters.common.exceptions import MessageTooLarge
 from deadletters.common.heartbeats import TEMPORARY_SPOOL
 from deadletters.common.publisher import Publisher, create_connection, open_channel
 
 if TYPE_CHECKING:
     from deadletters.client.sending.reporter import Dashboard
 
-MAX_PARKED_BYTES = 50 * 2**20
-"""The size of the records that the workers of one spool park in one outage. The broker also has to hold their tasks."""
+MAX_MESSAGES = 500
+"""The limit of the queue's length. Workers that park at the same moment can exceed it by one message each."""
 MESSAGE_BYTES = 100_000
-"""The size limit of a message, which suits SQS even after kombu has encoded it. A larger record is parked alone."""
-MAX_RECORD_BYTES = 10 * 2**20
-"""A larger record is not parked, because it would use the room of thousands of others."""
-SKIPPED_BYTES = 200
-"""The size that is counted for a record that is not parked, so that `MAX_PARKED_BYTES` also bounds the ledger."""
+"""The size limit of a message, which suits SQS even after kombu has encoded it. A larger record is not parked."""
 BROKER_TIMEOUT_SECONDS = 5
-MAX_TAKE_BACK_BACKOFF_SECONDS = 600
+MAX_BACKOFF_SECONDS = 600
+MARKER_SECONDS = 3_600
+"""How long Redis keeps a `Ledger.marker` that no worker checks any more."""
 
+DRIVERS = ("amqp", "redis", "sqs")
+"""The kombu drivers on which failures are parked. The others cannot be relied on to count a queue's messages."""
 PARKED_KINDS = ("failure", "success")
 """A "success" is parked too, because without it the letter of a task that has since succeeded would stay open."""
 _PLAIN_TYPES = ("application/x-python-serialize", "application/x-yaml")
 """The content types, of those for which a record has "decoded", that any reader of the broker can decode."""
 _LEDGER = "parked-records"
-"""A file in the spool, with the line "ID SIZE" for each record that has been parked or skipped."""
 
 
 class Parking:
     """Parks a worker's failures, and takes back those of its source. Only `park` may be called by several threads.
 
     Attributes:
-        is_needed: Whether the spool is temporary. If not, the worker parks nothing, and only empties the queue once.
-        is_due: Whether `take_back` has work to do.
+        is_needed: Whether the worker parks. If not, it only empties the queues once.
         broker_error: The class of the error with which the broker has last refused the queue, or "".
         last_progress: The monotonic time at which the dashboard last stored a parked record.
     """
 
     def __init__(self, capture: Capture, dashboard: Dashboard, app: Celery) -> None:
-        self.capture, self.spool, self.queue = capture, capture.spool, capture.parking_queue
-        self.dashboard = dashboard
-        self.app = app
-        self.is_needed = bool(self.queue) and is_temporary(self.spool.directory)
-        self.driver = describe_broker(app).partition(":")[0]
-        # The other brokers cannot look for the queue without creating it.
-        self.is_due = self.is_needed or (bool(self.queue) and self.driver in ("amqp", "redis"))
+        self.capture, self.spool, self.dashboard, self.app = capture, capture.spool, dashboard, app
+        self.queue = name_queue(capture.source, app.main, app.conf.task_default_queue)
+        self.driver = get_broker_addresses(app)[0].partition(":")[0]
+        self.is_temporary = bool(capture.source) and is_temporary(self.spool.directory)
+        self.is_needed = self.is_temporary and self.driver in DRIVERS
         self.broker_error = ""
         self.last_progress = 0.0
-        self.park_backoff = Backoff(max_seconds=BROKER_TIMEOUT_SECONDS)
-        self.take_back_backoff = Backoff(max_seconds=MAX_TAKE_BACK_BACKOFF_SECONDS)
-        self._lock = threading.Lock()
-        self._sizes: dict[str, int] = {}
-        """The ledger's contents. If the spool cannot be written, this is the only copy."""
-        self._unread_count: int | None = None
-        """The messages that remain in the current pass through the queue, or None between two passes."""
-        self._refusal = ""
-        self._has_refusals = False
+        self.ledger = Ledger(self.spool)
+        self.repeat_backoff = Backoff(max_seconds=MAX_BACKOFF_SECONDS)
+        self._lost_ids: set[str] = set()
+        """The records that the queue has lost, and that wait for `repeat_backoff` before they are parked again."""
+        self._skipped_ids: set[str] = set()
+        """The records that are never parked, because of their kind or size."""
+        self._unparked: dict[str, tuple[str, str]] = {}
+        """For each limit that keeps records from the queue: one record's ID, and a warning until that is sent."""
+
+        self.readers: list[Reader] = []
+        if capture.source and (self.is_needed or self.driver in ("amqp", "redis")):
+            self.readers.append(Reader(self, self.queue))
+        # Version 0.9.0 named the queue after the dashboard's address, and parked on any broker. Kafka and Pub/Sub
+        # cannot give those failures back.
+        if self.readers or (self.is_temporary and self.driver not in ("kafka", "gcpubsub")):
+            self.readers.append(Reader(self, name_queue(capture.source, *capture.address)))
 
     def list_warnings(self) -> Iterator[str]:
-        if self.is_needed and self.broker_error and self.capture.options.warn_if_temporary:
+        if self.is_temporary and self.capture.options.warn_if_temporary and (self.broker_error or not self.is_needed):
+            reason = "only RabbitMQ, Redis and SQS can keep copies. Set"
+            if self.is_needed:
+                reason = (
+                    f"the broker's queue {self.queue} cannot be used ({self.broker_error}). Allow the worker to "
+                    "declare and use that queue, or set"
+                )
             yield (
                 f"The spool {self.spool.directory} {TEMPORARY_SPOOL} if the host restarts or its container is "
-                f"replaced, because the broker's queue {self.queue} cannot be used ({self.broker_error}). Allow the "
-                "worker to declare and use that queue, or set DEADLETTERS_SPOOL_DIR (for a connector, the spool_dir "
-                "option) to a directory that outlives the worker."
+                f"replaced, because {reason} DEADLETTERS_SPOOL_DIR (for a connector, the spool_dir option) to a "
+                "directory that outlives the worker."
             )
-        if self._refusal:
-            yield self._refusal
+        yield from (warning for name, warning in self._unparked.copy().values() if self.spool.contains(name))
+        yield from (reader.refusal for reader in self.readers if reader.refusal)
 
-    def park(self) -> None:
-        """Copy the unsent failures that no worker has parked yet to the broker. An error is only logged."""
-        if not self.is_needed or self.park_backoff.seconds_left:
-            return
-        with self._use_ledger() as ledger, self._use_broker(self.park_backoff) as publisher:
-            is_declared = False
-            for sizes, records in self._group_unparked():
-                if records:
-                    if not is_declared:
-                        self._declare(open_channel(publisher.connection))
-                        is_declared = True
-                    self._park_message(publisher, records)
-                    self.park_backoff.reset()
-                    self.take_back_backoff.reset()
-                self._sizes |= sizes
-                _append_sizes(ledger, sizes)
-
-    def _group_unparked(self) -> Iterator[tuple[dict[str, int], list[Record]]]:
-        """Yield (the ledger's new entries, the records to park) for each message, until `MAX_PARKED_BYTES` are used."""
-        room = MAX_PARKED_BYTES - sum(self._sizes.values())
-        if room < 0:
-            return
-        sizes: dict[str, int] = {}
-        records: list[Record] = []
-        message_size = 0
-        for record in self.spool.read_unsent(skip=self._sizes):
-            copy, size = self._copy(record)
-            if message_size + size > MESSAGE_BYTES or len(sizes) == BATCH_SIZE:
-                yield sizes, records
-                sizes, records, message_size = {}, [], 0
-            # The record that exceeds the limit gets an entry too, by which later calls know that no room is left.
-            sizes[record["record_id"]] = size
-            message_size += size
-            room -= size
-            if room < 0:
-                log.error("The limit for failures in the broker is reached. More wait in %s.", self.spool.directory)
-                break
-            if copy:
-                records.append(copy)
-        yield sizes, records
-
-    def _copy(self, record: Record) -> tuple[Record | None, int]:
-        """Return the record as it is parked, or None if it is skipped, and the size that counts towards the limit."""
-        if record.get("kind") not in PARKED_KINDS:
-            return None, SKIPPED_BYTES
-        # The worker that takes the record back has another clock, so the times are corrected here.
-        copy = dict(self.dashboard.correct_time(record))
-        # The application's own serializer may encrypt the arguments to keep them from the broker.
-        if "decoded" in copy and copy.get("properties", {}).get("content_type") not in _PLAIN_TYPES:
-            del copy["decoded"]
-        size = len(json.dumps(copy))
-        if size > MAX_RECORD_BYTES:
-            self._log_too_large(record)
-            return None, SKIPPED_BYTES
-        return copy, max(size, SKIPPED_BYTES)
-
-    def _park_message(self, publisher: Publisher, records: list[Record]) -> None:
-        """Publish records, but skip one that is too large for the broker, so that it does not block the others."""
-        # kombu does not translate the error with which SQS refuses a large message.
-        if self.driver == "sqs" and len(json.dumps(records)) > 1.3 * MESSAGE_BYTES:
-            self._log_too_large(records[0])
+    def park(self, *, is_last_call: bool = False) -> None:
+        """Copy the unsent failures that the queue lacks to the broker, while it has room. An error is only logged."""
+        if not self.is_needed:
             return
         try:
-            self._publish(publisher, records)
-        except Unpublishable:
-            self._log_too_large(records[0])
-            publisher.close()  # RabbitMQ has closed the channel.
+            with self.ledger.lock():
+                if self.ledger.record_ids or self._lost_ids or any(self._group_unparked()):
+                    with self.connect() as publisher:
+                        self._park(publisher, is_last_call=is_last_call)
+        except Exception as error:  # Each of kombu's transports has its own errors.
+            self.note_error(error)
 
-    def _log_too_large(self, record: Record) -> None:
-        log.error("A record (%s) is too large for the broker, and waits in %s.", describe(record), self.spool.directory)
+    def _park(self, publisher: Publisher, *, is_last_call: bool) -> None:
+        channel = open_channel(publisher.connection)
+        self._check_queue(channel)
+        # If only this worker cannot reach the dashboard, the others keep emptying the queue. Hence the back-off.
+        if self._lost_ids and (is_last_call or not self.repeat_backoff.seconds_left):
+            self._lost_ids = set()
+            self.repeat_backoff.add_failure()
+        for records in self._group_unparked():
+            if reason := self._explain_lack_of_room(channel):
+                self._warn_of_unparked("room", records[-1], reason)
+                return
+            try:
+                _publish(publisher, self.queue, records)
+            except MessageTooLarge:
+                for record in records:
+                    self._skip_large(record)
+                return  # RabbitMQ has closed the channel, so the next call parks the others.
+            self._check_queue(channel, records)
+            self.readers[0].backoff.reset()
+        self._unparked.pop("room", None)
+
+    def _check_queue(self, channel: Any, published: list[Record] | None = None) -> None:
+        """Update the ledger: notice if the queue has lost messages, and add the records that were just `published`.
+
+        During an outage the queue only grows, so a shorter queue has lost messages. Other workers may refill it before
+        this worker looks. On Redis, which often restarts without its data, the marker still reveals the loss.
+        """
+        count, marker = self.declare(channel), self.ledger.marker
+        # The count of SQS is approximate, so only an empty queue is evidence.
+        has_shrunk = count < self.ledger.message_count and (self.driver != "sqs" or not count)
+        if has_shrunk or (marker and not channel.client.pexpire(marker, MARKER_SECONDS * 1_000)):
+            self._lost_ids |= self.ledger.record_ids
+            self.ledger.clear()
+        new_marker = self.ledger.marker
+        if published and self.driver == "redis":
+            # A new key each time, because Redis may restart from a snapshot that has the previous key.
+            new_marker = f"{self.queue}.{uuid4().hex}"
+            channel.client.set(new_marker, "", ex=MARKER_SECONDS)
+            if marker:
+                channel.client.delete(marker)
+        self.ledger.add([record["record_id"] for record in published or ()], count, new_marker)
+
+    def _explain_lack_of_room(self, channel: Any) -> str:
+        """Return the reason why the broker must not get another message, or ""."""
+        if self.ledger.message_count >= MAX_MESSAGES:
+            return f"the broker's queue {self.queue} has reached its limit of {MAX_MESSAGES} messages"
+        if self.driver == "redis" and _measure_memory(channel) >= 0.5:
+            return "Redis uses half of its maxmemory, and the rest is left for tasks"
+        return ""
+
+    def _group_unparked(self) -> Iterator[list[Record]]:
+        """Yield the records of each message that is still to be parked, oldest first."""
+        records: list[Record] = []
+        message_size = 0
+        for record in self.spool.read_unsent(skip=self.ledger.record_ids | self._lost_ids | self._skipped_ids):
+            if record.get("kind") not in PARKED_KINDS:
+                self._skipped_ids.add(record["record_id"])
+                continue
+            # The worker that takes the record back has another clock, so the times are corrected here.
+            copy = dict(self.dashboard.correct_time(record))
+            # The application's own serializer may encrypt the arguments to keep them from the broker.
+            if "decoded" in copy and copy.get("properties", {}).get("content_type") not in _PLAIN_TYPES:
+                del copy["decoded"]
+            size = len(json.dumps([copy]))
+            if size > MESSAGE_BYTES:
+                self._skip_large(record)
+                continue
+            if message_size + size > MESSAGE_BYTES or len(records) == BATCH_SIZE:
+                yield records
+                records, message_size = [], 0
+            records.append(copy)
+            message_size += size
+        if records:
+            yield records
+
+    def _skip_large(self, record: Record) -> None:
+        self._skipped_ids.add(record["record_id"])
+        self._warn_of_unparked("size", record, "they are too large for the broker")
+
+    def _warn_of_unparked(self, limit: Literal["room", "size"], record: Record, reason: str) -> None:
+        warning = (
+            f"Some failures wait only in the temporary spool {self.spool.directory}, because {reason}. They are lost "
+            "if the host restarts or its container is replaced before the dashboard has stored them."
+        )
+        if limit not in self._unparked:
+            log.error("%s One of them is the %s.", warning, describe(record))
+        self._unparked[limit] = record["record_id"], warning
 
     def note_heartbeat(self) -> None:
         """Make `take_back` due, because the dashboard works and another worker may have parked failures."""
-        self.is_due |= self.is_needed
+        for reader in self.readers:
+            reader.is_due |= self.is_needed
 
     def take_back(self, seconds: float) -> bool:
         """Send the parked failures to the dashboard, if that is due. Return False if `seconds` were not enough.
 
         An error is only logged. The failures then stay in the broker, and are tried again after a back-off.
         """
-        if not self.is_due or self.take_back_backoff.seconds_left:
-            return True
         deadline = time.monotonic() + seconds
-        with self._use_broker(self.take_back_backoff) as publisher:
-            channel = open_channel(publisher.connection)
-            count = self._declare(channel)
-            if self._unread_count is None:
-                self._unread_count, self._has_refusals = count, False
-            # Refused records return to the end of the queue, so a pass ends after the messages that it began with.
-            while self._unread_count and (message := channel.basic_get(self.queue, no_ack=False)):
-                self._unread_count -= 1
-                if not self._send_message(publisher, message):
-                    self.take_back_backoff.add_failure()
-                    return True
-                if time.monotonic() > deadline:
-                    return False
-            self._finish_pass()
-            return True
-        self.is_due = self.is_needed or self._unread_count is not None  # The broker has failed.
-        return True
+        return all(reader.take_back(deadline) for reader in self.readers)
 
-    def _send_message(self, publisher: Publisher, message: Any) -> bool:
-        """Send a message's records to the dashboard, and acknowledge it. Return False if the dashboard is down.
+    def end_outage(self) -> None:
+        """Forget what has been parked, because the dashboard has stored all of it."""
+        self.repeat_backoff.reset()
+        if self.ledger.record_ids or self._lost_ids or self._skipped_ids or self._unparked:
+            with self.ledger.lock():
+                self.ledger.clear()
+                self._lost_ids, self._skipped_ids, self._unparked = set(), set(), {}
 
-        The records that the dashboard has not stored are first published again. Unlike requeueing the message, that
-        lets the other messages have their turn. If the worker is killed earlier, the broker delivers the message again.
-        """
-        records = _parse_message(get_body_bytes(message.body, message.content_encoding))
-        unstored = {record["record_id"]: record for record in records}
-
-        def mark_stored(record: Record) -> None:
-            unstored.pop(record["record_id"], None)
-            self.last_progress = time.monotonic()
-
-        is_dashboard_up = True
-        try:
-            self.dashboard.send_parked(records, mark_stored)
-        except Exception as error:  # Its text may quote a task's arguments.
-            log.warning("Failures stay in the broker's queue %s for now (%s).", self.queue, type(error).__name__)
-            is_dashboard_up = False
-        if unstored:
-            self._publish(publisher, list(unstored.values()))
-            self._has_refusals = True
-        if unstored and is_dashboard_up:
-            name = describe(next(iter(unstored.values())))
-            self._refusal = f"The dashboard refused a record ({name}). It is kept in the broker's queue {self.queue}."
-            log.error(self._refusal)
-        message.channel.basic_ack(message.delivery_tag)
-        return is_dashboard_up
-
-    def _finish_pass(self) -> None:
-        """Schedule the next pass through the queue. If the queue is now empty, make room for the next outage."""
-        self._unread_count = None
-        if self._has_refusals:
-            self.take_back_backoff.add_failure()
-            return
-        self.is_due, self._refusal = False, ""
-        self.take_back_backoff.reset()
-        if not self._sizes and not os.access(self.spool.directory / _LEDGER, os.F_OK):
-            return
-        with self._use_ledger() as ledger:
-            self._sizes = {name: SKIPPED_BYTES for name in self._sizes if self.spool.contains(name)}
-            if ledger:
-                with suppress(OSError):
-                    ledger.truncate(0)
-            _append_sizes(ledger, self._sizes)
-
-    def _declare(self, channel: Any) -> int:
-        """Return the number of messages in the queue. Only a worker with a temporary spool creates the queue."""
-        # On Redis, a declaration creates nothing, and a passive one ignores the key prefix.
-        is_passive = not self.is_needed and self.driver == "amqp"
-        try:
-            # A quorum queue, which can be RabbitMQ's default, would delete a message after 20 deliveries.
-            result = channel.queue_declare(
-                self.queue,
-                passive=is_passive,
-                durable=True,
-                auto_delete=False,
-                arguments={"x-queue-type": "classic"},
-            )
-        except ChannelError:
-            if not is_passive:
-                raise
-            return 0
+    def declare(self, channel: Any) -> int:
+        """Create the queue if it is missing, and return the number of its messages."""
+        # A quorum queue, which can be RabbitMQ's default, would delete a message after 20 deliveries.
+        arguments = {"x-queue-type": "classic"}
+        result = channel.queue_declare(self.queue, durable=True, auto_delete=False, arguments=arguments)
         self.broker_error = ""
         return int(result.message_count)
 
-    def _publish(self, publisher: Publisher, records: list[Record]) -> None:
-        publisher.send(
-            json.dumps(records).encode(),
-            exchange=Exchange(""),  # No other queue can be bound to the default exchange.
-            routing_key=self.queue,
-            headers={},
-            properties={"content_type": "application/json", "content_encoding": "utf-8", "delivery_mode": 2},
-            trust_seconds=BROKER_TIMEOUT_SECONDS,
-        )
+    def connect(self) -> closing[Publisher]:
+        return closing(Publisher(partial(create_connection, self.app, BROKER_TIMEOUT_SECONDS), BROKER_TIMEOUT_SECONDS))
 
-    @contextmanager
-    def _use_broker(self, backoff: Backoff) -> Iterator[Publisher]:
-        """Yield a publisher that connects on first use. Suppress an error of the block, and extend `backoff`."""
-        connect = partial(create_connection, self.app, BROKER_TIMEOUT_SECONDS)
-        publisher = Publisher(connect, BROKER_TIMEOUT_SECONDS)
+    def note_error(self, error: Exception) -> None:
+        """Log and remember the class of a broker's error. Its text may quote the message."""
+        if self.is_needed and self.broker_error != type(error).__name__:
+            self.broker_error = type(error).__name__
+            log.warning("Failures cannot wait in the broker's queue %s (%s).", self.queue, self.broker_error)
+
+
+class Reader:
+    """Takes back the failures in one queue, in passes that may each need several calls.
+
+    Attributes:
+        is_due: Whether `take_back` has work to do.
+        refusal: A warning about a record that stays in the queue because the dashboard refuses it, or "".
+    """
+
+    def __init__(self, parking: Parking, queue: str) -> None:
+        self.parking, self.queue = parking, queue
+        self.is_due = True
+        self.refusal = ""
+        self.backoff = Backoff(max_seconds=MAX_BACKOFF_SECONDS)
+        self._is_written = parking.is_needed and queue == parking.queue
+        """Whether this worker parks in the queue. It never creates any other queue."""
+        self._is_missing = self._has_refusals = False
+        self._unread_count: int | None = None
+        """The messages that remain in the current pass through the queue, or None between two passes."""
+
+    def take_back(self, deadline: float) -> bool:
+        """Continue the pass, if that is due. Return False if it was not finished by the monotonic time `deadline`."""
+        if not self.is_due or self._is_missing or self.backoff.seconds_left:
+            return True
         try:
-            with closing(publisher):
-                yield publisher
-        except Exception as error:  # Each of kombu's transports has its own errors, whose text may quote the message.
-            backoff.add_failure()
-            if self.is_needed and self.broker_error != type(error).__name__:
-                self.broker_error = type(error).__name__
-                log.warning("Failures cannot wait in the broker's queue %s (%s).", self.queue, self.broker_error)
+            with self.parking.connect() as publisher:
+                return self._read(publisher, deadline)
+        except Exception as error:  # Each of kombu's transports has its own errors.
+            self.backoff.add_failure()
+            self.is_due = self.parking.is_needed or self._unread_count is not None
+            if self._is_written:
+                self.parking.note_error(error)
+            return True
+
+    def _read(self, publisher: Publisher, deadline: float) -> bool:
+        channel = open_channel(publisher.connection)
+        count = self.parking.declare(channel) if self._is_written else self._count_messages(channel)
+        if self._unread_count is None:
+            self._unread_count, self._has_refusals = count, False
+        # Test the dashboard first. To the workers that are parking, a message that has been taken looks lost.
+        is_dashboard_up = not self._unread_count or self._send([], {})
+        # Refused records return to the end of the queue, so a pass ends after the messages that it began with.
+        while is_dashboard_up and self._unread_count and (delivery := self._get_message(channel)):
+            self._unread_count -= 1
+            message, acknowledge = delivery
+            is_dashboard_up = self._send_message(publisher, message)
+            acknowledge()
+            if is_dashboard_up and time.monotonic() > deadline:
+                return False
+        if is_dashboard_up:
+            self._unread_count = None
+        if not is_dashboard_up or self._has_refusals:
+            self.backoff.add_failure()
+            return True
+        self.is_due, self.refusal = False, ""
+        self.backoff.reset()
+        if self._is_written:
+            self.parking.end_outage()
+        return True
+
+    def _count_messages(self, channel: Any) -> int:
+        """Return the number of messages in the queue, without creating it on RabbitMQ or SQS.
+
+        A missing queue is not looked for again, because RabbitMQ logs an error each time.
+        """
+        if self.parking.driver == "sqs":
+            name = channel.canonical_queue_name(self.queue)
+            if channel.predefined_queues:
+                self._is_missing = name not in channel.predefined_queues
+            else:
+                self._is_missing = not channel.sqs().list_queues(QueueNamePrefix=name).get("QueueUrls")
+            if self._is_missing:
+                return 0
+        try:
+            # On Redis, a declaration creates nothing, and a passive one ignores the key prefix.
+            return int(channel.queue_declare(self.queue, passive=self.parking.driver == "amqp").message_count)
+        except ChannelError:
+            self._is_missing = True
+            return 0
+
+    def _get_message(self, channel: Any) -> tuple[Any, Callable[[], object]] | None:
+        """Return the oldest message and a function that acknowledges it, or None if the queue is empty."""
+        if self.parking.driver == "redis" and _measure_memory(channel) > 0.9:
+            # kombu pops a message and then saves it as unacknowledged. A full Redis refuses the second step, which
+            # loses the message. So leave the message in its list until it is acknowledged.
+            key = channel.global_keyprefix + self.queue
+            if item := channel.client.lindex(key, -1):
+                return channel.message_to_python(json.loads(item)), partial(channel.client.lrem, key, -1, item)
+        elif message := channel.basic_get(self.queue, no_ack=False):
+            return message, partial(channel.basic_ack, message.delivery_tag)
+        return None
+
+    def _send_message(self, publisher: Publisher, message: Any) -> bool:
+        """Send a message's records to the dashboard. Return False if the dashboard is down.
+
+        The records that the dashboard has not stored are published again. Unlike requeueing the message, that lets the
+        other messages have their turn. If the worker is killed earlier, the broker delivers the message again.
+        """
+        records = _parse_message(get_body_bytes(message.body, message.content_encoding))
+        unstored = {record["record_id"]: record for record in records}
+        is_dashboard_up = self._send(records, unstored)
+        if unstored:
+            _publish(publisher, self.queue, list(unstored.values()))
+            self._has_refusals = True
+        if unstored and is_dashboard_up:
+            name = describe(next(iter(unstored.values())))
+            self.refusal = f"The dashboard refused a record ({name}). It is kept in the broker's queue {self.queue}."
+            log.error(self.refusal)
+        return is_dashboard_up
+
+    def _send(self, records: list[Record], unstored: dict[str, Record]) -> bool:
+        """Send records, and remove the stored ones from `unstored`. Return False if the dashboard is down."""
+
+        def mark_stored(record: Record) -> None:
+            unstored.pop(record["record_id"], None)
+            self.parking.last_progress = time.monotonic()
+
+        try:
+            self.parking.dashboard.send_parked(records, mark_stored)
+        except Exception as error:  # Its text may quote a task's arguments.
+            log.warning("Failures stay in the broker's queue %s for now (%s).", self.queue, type(error).__name__)
+            return False
+        return True
+
+
+class Ledger:
+    """What the workers of one spool have parked. They share it in a file, which has a line of JSON for each `add`.
+
+    Attributes:
+        record_ids: The parked records.
+        message_count: The queue's length when it was last checked.
+        marker: On Redis, a key that was written after the last message. If it is missing, that message may be too.
+    """
+
+    def __init__(self, spool: Spool) -> None:
+        self.spool = spool
+        self.record_ids: set[str] = set()
+        self.message_count, self.marker = 0, ""
+        self._lock = threading.Lock()
+        self._file: BinaryIO | None = None
+        self._is_shared = True
+        """False once a write has failed. The file is then incomplete, so this process relies on its memory."""
 
     @contextmanager
-    def _use_ledger(self) -> Iterator[TextIO | None]:
-        """Lock the ledger, which the workers of a spool share, and load it. Yield None if it cannot be opened."""
-        with self._lock, suppress(OSError), ExitStack() as stack:
-            ledger = None
+    def lock(self) -> Iterator[None]:
+        """Lock and load the ledger, so that the block can change it."""
+        with self._lock, ExitStack() as stack:
+            self._file = None
             with suppress(OSError):
                 self.spool.prepare_directory()
-                ledger = stack.enter_context(
-                    open(self.spool.directory / _LEDGER, "a+", errors="replace", opener=open_own)
-                )
-                _wait_for_lock(ledger)
-                ledger.seek(0)
-                entries = (line.split() for line in ledger if re.fullmatch(rf"{RECORD_ID} \d{{1,12}}\n", line))
-                self._sizes |= {name: int(size) for name, size in entries}
-            yield ledger
+                if self._is_shared:
+                    path = self.spool.directory / _LEDGER
+                    self._file = stack.enter_context(open(path, "a+b", buffering=0, opener=open_own))
+                    self._load(self._file)
+            yield
+
+    def _load(self, file: BinaryIO) -> None:
+        _wait_for_lock(file)
+        file.seek(0)
+        self.record_ids, self.message_count, self.marker = set(), 0, ""
+        for line in file.read().splitlines():
+            with suppress(ValueError, TypeError):  # The records of a damaged line are parked again.
+                record_ids, count, marker = json.loads(line)
+                self.message_count, self.marker = int(count), str(marker)
+                self.record_ids.update(record_ids)
+
+    def add(self, record_ids: list[str], message_count: int, marker: str) -> None:
+        if record_ids or message_count != self.message_count:
+            self.record_ids.update(record_ids)
+            self.message_count, self.marker = message_count, marker
+            self._write(json.dumps([record_ids, message_count, marker]) + "\n")
+
+    def clear(self) -> None:
+        self.record_ids, self.message_count, self.marker = set(), 0, ""
+        self._write("", truncate=True)
+
+    def _write(self, text: str, *, truncate: bool = False) -> None:
+        self._is_shared = False
+        if self._file:
+            with suppress(OSError):
+                if truncate:
+                    self._file.truncate(0)
+                self._is_shared = self._file.write(text.encode()) == len(text)
 
 
-def _wait_for_lock(file: TextIO) -> None:
+def name_queue(source: str, *identity: object) -> str:
+    """Return the name of a queue for a source's failures. SQS allows only these characters, and 80 of them."""
+    return f"deadletters-parked-{re.sub('[^A-Za-z0-9_-]', '_', source)[:40]}-{hash_values(source, *identity)}"
+
+
+def _measure_memory(channel: Any) -> float:
+    """Return the fraction of its `maxmemory` that Redis uses, or 0 if it has no limit or does not allow INFO."""
+    with suppress(channel.ResponseError, KeyError, ZeroDivisionError):
+        memory = channel.client.info("memory")
+        return float(memory["used_memory"] / memory["maxmemory"])
+    return 0
+
+
+def _publish(publisher: Publisher, queue: str, records: list[Record]) -> None:
+    publisher.send(
+        json.dumps(records).encode(),
+        exchange=Exchange(""),  # No other queue can be bound to the default exchange.
+        routing_key=queue,
+        headers={},
+        properties={"content_type": "application/json", "content_encoding": "utf-8", "delivery_mode": 2},
+        trust_seconds=BROKER_TIMEOUT_SECONDS,
+    )
+
+
+def _wait_for_lock(file: BinaryIO) -> None:
     """Lock a file until it is closed, or give up after a while, because parking a failure twice does no harm.
 
     A blocking call would stop the tasks of a gevent pool. A forked process inherits a `flock`, but not this lock.
@@ -319,13 +467,6 @@ def _wait_for_lock(file: TextIO) -> None:
             fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
             return
         time.sleep(0.05)
-
-
-def _append_sizes(ledger: TextIO | None, sizes: dict[str, int]) -> None:
-    if ledger:
-        with suppress(OSError):
-            ledger.writelines(f"{name} {size}\n" for name, size in sizes.items())
-            ledger.flush()
 
 
 def _parse_message(body: bytes) -> list[Record]:

@@ -66,6 +66,8 @@ STALLED_SECONDS = 2
 """A stopping worker logs its unsent failures once reporting has not worked for this long."""
 OUTAGE_SECONDS = 4
 """Failures are parked in the broker once the dashboard has stored nothing for this long, even without an error."""
+PARK_SECONDS = 4
+"""The interval at which failures are parked. The queue's limit counts messages, so each should carry many failures."""
 MAX_PROBLEMS = 10
 """How many different errors are remembered, so that they are not logged again."""
 
@@ -236,6 +238,7 @@ class Reporter(threading.Thread):
             last_progress = max(self.last_success, last_removal, self.parking.last_progress)
             if self.problems or time.monotonic() > last_progress + OUTAGE_SECONDS:
                 self.parking.park()
+                self.stopping.wait(PARK_SECONDS - POLL_SECONDS)
 
     def stop(self) -> None:
         """Stop the thread, after giving it up to `shutdown_seconds` to send the remaining records.
@@ -250,7 +253,7 @@ class Reporter(threading.Thread):
             self.join(min(1, seconds))
         self.unsent_log.write()  # Log them now, because a container's supervisor may kill the worker at any moment.
         if self.has_unsent_records():
-            self.parking.park()
+            self.parking.park(is_last_call=True)
         # Wait a little longer before announcing a long wait.
         self.join(min(2, self.deadline - time.monotonic()))
         if self.is_alive() and self.has_unsent_records():
@@ -274,6 +277,7 @@ class Reporter(threading.Thread):
     def run(self) -> None:
         try:
             warnings = [*self.capture.find_warnings(), describe_silent_loggers(self.worker.app, self.capture)]
+            warnings += self.parking.list_warnings()
             # Log the warnings, because the heartbeats that also carry them may never reach the dashboard.
             for warning in filter(None, warnings):
                 log.warning(warning)

@@ -95,7 +95,7 @@ class Options:
         broker_aliases: Other addresses of the app's broker. Copy an address from the error of a recovery that was
             refused because of its broker.
         max_spool_bytes: The size of the spool above which new failures are lost.
-        warn_if_temporary: Whether to warn if the spool is temporary and the broker refuses copies of its failures.
+        warn_if_temporary: Whether to warn if the spool is temporary and the broker cannot keep copies of its failures.
         report_arguments: Whether to report the decoded arguments of a task that the dashboard cannot decode.
         report_running: Whether the dashboard gets a copy of long-running tasks, in case the worker's disk is lost.
         max_worker_deaths: After this many crashes, a task is removed from the broker instead of being run again. None
@@ -163,7 +163,8 @@ class Capture:
         unknown_pool: The name of the worker's pool class if the client does not support it, or "".
         find_spools: Lists the spools that may have records of this service, as (directory, is_own). `is_own` is False
             if the spool may belong to another service.
-        parking_queue: The broker's queue that keeps copies of the failures during an outage, or "" for none.
+        source: The name of the worker's source, or "" if that is unknown. Failures are then not parked in the broker.
+        address: The dashboard's URL, or the parts of its database's address.
         counter: Counts the worker's tasks for its heartbeats.
         uncertain_spools: Other spools with records that may belong to another service. They cause a warning, and their
             records are not sent.
@@ -179,7 +180,9 @@ class Capture:
         build: str,
         options: Options,
         find_spools: Callable[[], Iterable[tuple[Path, bool]]] = list,
-        parking_queue: str = "",
+        *,
+        source: str = "",
+        address: Iterable[str] = (),
     ) -> None:
         self.spool = Spool(directory, options.max_spool_bytes)
         self.build = build
@@ -187,7 +190,7 @@ class Capture:
         self.tasks_with_own_strategy: set[str] = set()
         self.unknown_pool = ""
         self.find_spools = find_spools
-        self.parking_queue = parking_queue
+        self.source, self.address = source, tuple(address)
         self.counter = TaskCounter()
         self.uncertain_spools: list[Path] = []
         self.failure_ids = OrderedDict[str | None, str | None]()

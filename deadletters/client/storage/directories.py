@@ -10,7 +10,6 @@ or rotating the token changes only one hash. If more hashes have changed, the sp
 """
 
 import os
-import re
 from collections.abc import Iterator
 from hashlib import sha256
 from pathlib import Path
@@ -31,8 +30,6 @@ class SpoolLocation:
         directory: The path of the spool.
         source: The name of the worker's source on the dashboard, as read from `token`.
         unknown_source: The name that is used as `source` if `token` is malformed.
-        parking_queue: The broker's queue for copies of the spool's failures, or "" if `token` is malformed. No worker
-            could take those copies back, because a corrected token would give another name.
     """
 
     def __init__(self, app: Celery, root: str, url: str, token: str) -> None:
@@ -43,7 +40,6 @@ class SpoolLocation:
         self.unknown_source = f"_worker-{self.app_hash}-{hash_values(queues)}"
         token_match = SOURCE_TOKEN_PATTERN.fullmatch(token)
         self.source = token_match["source"] if token_match else self.unknown_source
-        self.parking_queue = name_parking_queue(self.source, url) if token_match else ""
 
         default = get_temporary_directory() / f"deadletters-{os.getuid()}-{self.app_hash}"
         root = os.path.expanduser(root)  # noqa: PTH111 - Path.expanduser() raises for a user without a home
@@ -68,14 +64,6 @@ class SpoolLocation:
             return False
         differences = sum(1 for old, new in zip(hashes, self.hashes, strict=True) if old != new)
         return differences <= 1
-
-
-def name_parking_queue(source: str, *address: str) -> str:
-    """Return the name of the broker's queue in which a source's failures wait for the dashboard at `address`.
-
-    The name has no token, so that it outlasts a rotation. SQS allows only these characters, and 80 of them.
-    """
-    return f"deadletters-parked-{re.sub('[^A-Za-z0-9_-]', '_', source)[:40]}-{hash_values(source, *address)}"
 
 
 def hash_values(*values: object) -> str:

@@ -188,6 +188,11 @@ class Deployment:
             self._client = self._start_client()
         eventually(lambda: self.count("ready") > count, "the new worker is ready")
 
+    def add_worker(self, **variables: str) -> subprocess.Popen[bytes]:
+        """Start a further worker, without waiting until it is ready."""
+        self._earlier_workers.append(worker := self._start_worker(variables))
+        return worker
+
     def count(self, event: str) -> int:
         return sum(record["event"] == event for record in self.ledger.read())
 

@@ -1,12 +1,16 @@
 """A worker's container is replaced, and its spool lost, while the dashboard is down."""
 
+import json
 import shutil
 import socket
 
 import pytest
+from kombu import Connection, Queue
 
-from deadletters.models import DeadLetter, SourceWorker
-from tests.support.workers import eventually
+from deadletters.client.sending import parking
+from deadletters.connectors.remote.tokens import issue_token
+from deadletters.models import DeadLetter, RemoteSource, SourceWorker
+from tests.support.workers import TIMEOUT, eventually
 from tests.system.celery.deployment import serve_dashboard, stop_database
 from tests.system.celery.setups import Setup
 from tests.system.celery.test_incidents import Project
@@ -72,3 +76,51 @@ def test_failures_are_parked_while_a_request_to_the_dashboard_hangs(deploy):
         project.deployment.upgrade(1, **variables)
 
         assert_one_letter_each(project, task_ids)
+
+
+def replace_containers(project, count, failure_count, **variables):
+    """Start workers with spools of their own, let tasks fail, and then stop all the workers at the same moment."""
+    deployment = project.deployment
+    root, ready_count = deployment.directory / "containers", deployment.count("ready")
+    workers = [deployment.add_worker(DEADLETTERS_SPOOL_DIR=f"{root}/{n}", **variables) for n in range(count)]
+    eventually(lambda: deployment.count("ready") == ready_count + count, "the workers are ready")
+    for _ in range(failure_count):
+        project.send("fail", args=["x" * (parking.MESSAGE_BYTES // 2)])  # Each failure needs its own message.
+
+    def count_failures():
+        return sum(b'"kind": "failure"' in path.read_bytes() for path in root.glob("*/*/*.json"))
+
+    eventually(lambda: count_failures() == failure_count, "the tasks have failed")
+    for worker in workers:
+        worker.terminate()
+    for worker in workers:
+        worker.wait(TIMEOUT)
+    shutil.rmtree(root)
+
+
+@pytest.mark.parametrize("broker", ["valkey", "classic"])
+def test_twenty_replaced_containers_share_one_limit_and_their_failures_survive_a_new_address(
+    deploy, broker, request, settings
+):
+    setup = Setup("solo", broker, reporting="http")
+    project = Project(deploy, setup, spool_dir=None, shutdown_seconds=0, CELERY_WORKER_PREFETCH_MULTIPLIER=1)
+    deployment = project.deployment
+    deployment.stop_worker()
+
+    for _ in range(4):  # The last round reaches the limit.
+        replace_containers(project, 5, parking.MAX_MESSAGES // 4 + 8, DEADLETTERS_URL="http://127.0.0.1:1/")
+
+    url = request.getfixturevalue("rabbitmq4_url") if setup.is_rabbitmq else settings.CELERY_BROKER_URL
+    with Connection(url, transport_options={"global_keyprefix": f"{deployment.name}-"}) as connection:
+        queue = Queue(parking.name_queue("shop", "shop", f"{deployment.name}-default"), channel=connection.channel())
+        messages = list(iter(queue.get, None))
+        for message in messages:
+            message.requeue()
+    assert parking.MAX_MESSAGES <= len(messages) <= parking.MAX_MESSAGES + 5  # Only five workers park at a time.
+    assert max(len(message.body) for message in messages) <= parking.MESSAGE_BYTES
+    task_ids = [record["id"] for message in messages for record in json.loads(message.body)]
+
+    deployment.add_worker(DEADLETTERS_TOKEN=issue_token(RemoteSource.objects.get()))
+
+    eventually(lambda: DeadLetter.objects.count() >= len(task_ids), "the parked failures are letters")
+    assert_one_letter_each(project, task_ids)

@@ -4,7 +4,6 @@ import json
 import os
 import sys
 import tempfile
-from functools import partial
 from pathlib import Path
 
 from kombu import Exchange, Queue
@@ -54,13 +53,6 @@ else:
         del QUEUES["JOURNAL_DIR"]
     _CONNECTOR = {"BACKEND": "deadletters.connectors.celery.CeleryConnector", "OPTIONS": CAPTURE_OPTIONS}
     DEADLETTERS = {"CONNECTORS": {"celery": _CONNECTOR} if PROJECT["captures"] else {}}
-
-if PROJECT["captures"]:
-    from deadletters.client.storage import directories
-
-    # The tests share their brokers and their dashboard, so a worker would take back what an earlier test has parked.
-    if hasattr(directories, "name_parking_queue"):  # The oldest supported client parks nothing.
-        directories.name_parking_queue = partial(directories.name_parking_queue, NAME)
 
 CELERY_BROKER_URL = PROJECT["broker_url"]
 CELERY_BROKER_CONNECTION_RETRY_ON_STARTUP = True
