@@ -3,17 +3,21 @@
 import json
 import shutil
 import socket
+from contextlib import contextmanager
 
 import pytest
 from kombu import Connection, Queue
+from redis import Redis
 
 from deadletters.client.sending import parking
 from deadletters.connectors.remote.tokens import issue_token
 from deadletters.models import DeadLetter, RemoteSource, SourceWorker
+from tests.support.launcher import run_broker
 from tests.support.workers import TIMEOUT, eventually
 from tests.system.celery.deployment import serve_dashboard, stop_database
 from tests.system.celery.setups import Setup
 from tests.system.celery.test_incidents import Project
+from tests.system.embedded.conftest import shared_tmp  # noqa: F401
 
 pytestmark = pytest.mark.slow
 
@@ -124,3 +128,30 @@ def test_twenty_replaced_containers_share_one_limit_and_their_failures_survive_a
 
     eventually(lambda: DeadLetter.objects.count() >= len(task_ids), "the parked failures are letters")
     assert_one_letter_each(project, task_ids)
+
+
+def test_failures_are_parked_again_after_valkey_has_restarted_without_its_data(deploy, shared_tmp):  # noqa: F811
+    link = shared_tmp / "valkey"
+
+    @contextmanager
+    def run_empty_valkey(name):
+        with run_broker(shared_tmp / name) as url:
+            link.unlink(missing_ok=True)
+            link.symlink_to(url.removeprefix("redis+socket://"))
+            with Redis(unix_socket_path=str(link)) as client:
+                yield lambda: any(client.scan_iter("*deadletters-parked-*", _type="list"))
+
+    with run_empty_valkey("first") as has_parked:
+        variables = {"DEADLETTERS_URL": "http://127.0.0.1:1/"}
+        setup = Setup("solo", reporting="http")
+        project = Project(deploy, setup, variables=variables, CELERY_BROKER_URL=f"redis+socket://{link}")
+        task_id = project.send("fail")
+        eventually(has_parked, "the failure is parked")
+
+    with run_empty_valkey("second") as has_parked:
+        eventually(has_parked, "the failure is parked again")
+        project.deployment.kill_worker()
+        shutil.rmtree(project.deployment.directory / "spool")
+        project.deployment.restart_worker()
+
+        assert_one_letter_each(project, [task_id])
