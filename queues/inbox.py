@@ -220,11 +220,13 @@ def cancel(message_id: UUID | str | Receipt) -> bool:
     return is_cancelled
 
 
-def build_row(message: NewMessage, *, keep_bytes: bool = False, is_periodic: bool = False) -> MessageRow:
+def build_row(
+    message: NewMessage, *, keep_bytes: bool = False, is_periodic: bool = False, unset: str = ""
+) -> MessageRow:
     """Validate a message and convert it to the column values of its row. Nothing is stored yet.
 
     With `keep_bytes`, the row also has the payload's exact JSON bytes, because jsonb does not keep the order of keys.
-    `is_periodic` marks the message of a schedule.
+    `is_periodic` marks the message of a schedule. `unset` lists the unset fields of a payload from another service.
 
     Raises:
         InvalidMessage: The message cannot be stored.
@@ -246,6 +248,8 @@ def build_row(message: NewMessage, *, keep_bytes: bool = False, is_periodic: boo
         metadata["parameters"] = message.parameters
     if is_periodic:
         metadata["is_periodic"] = True
+    if encoded.unset or unset:
+        metadata["unset"] = encoded.unset or unset
     return MessageRow(
         message_id=message.id or uuid7(),
         deduplicate=message.id is not None,

@@ -124,7 +124,7 @@ def store_batch(batch: Sequence[IncomingMessage], queue: str) -> Counter[str]:
     rows, rejected = [], []
     for message in batch:
         try:
-            rows.append(build_row(message.parse(conf().payload_limits())))
+            rows.append(build_row(message.parse(conf().payload_limits()), unset=message.get_unset()))
         except (InvalidMessage, ValueError, TypeError, RecursionError) as exc:
             rejected.append(_reject(message, queue, str(exc)))
     try:
@@ -161,6 +161,8 @@ def _reject(message: IncomingMessage, queue: str, reason: str) -> RejectedMessag
         metadata["properties"] = properties  # The dashboard uses these to choose a decoder for the body.
     if stream := message.get_stream():
         metadata["stream"] = stream
+    if unset := message.get_unset():
+        metadata["unset"] = unset
     return RejectedMessage(
         # Never derive the id from the content alone: two messages with equal content are still two messages.
         message_id=message.get_id() or uuid7(),

@@ -27,6 +27,7 @@ from queues.core.exceptions import PublishUnconfirmed
 from queues.core.outcomes import Terminal
 from queues.db import as_dict, fetch_all, uuid_array
 from queues.transports.base import OutgoingMessage
+from queues.transports.incoming import UNSET_HEADERS
 
 # Loads a `_Letter` for each token (`t`) whose letter (`l`) is still waiting for the outcome of that recovery.
 # - `l.origin` has the facts of the import, including the `Route`. It is NULL unless the letter was imported.
@@ -111,10 +112,12 @@ class _Letter(NamedTuple):
         if self.error_text:
             facts[ERROR_HEADER] = digest_error(self.error_text)
         added = {name: value for name, value in facts.items() if value}
+        removed = list(UNSET_HEADERS) if self.is_edited else []  # The list of unset fields describes the original.
         # `typed_json` stores a dictionary with unusual keys as a list of [key, value] pairs.
         if headers.keys() == {"$pairs"}:
-            return {"$pairs": [*headers["$pairs"], *map(list, added.items())]}
-        return headers | added
+            pairs = [pair for pair in headers["$pairs"] if pair[0] not in removed]
+            return {"$pairs": [*pairs, *map(list, added.items())]}
+        return {name: value for name, value in headers.items() if name not in removed} | added
 
 
 def find_token_secrets(cycles: Sequence[tuple[UUID | None, int]]) -> dict[tuple[Any, int], UUID]:

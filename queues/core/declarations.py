@@ -9,23 +9,26 @@ never leave this module, not even as the context of another exception.
 import dataclasses
 import json
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
-from typing import Any, get_args
+from decimal import Decimal
+from typing import Any
 
 from pydantic import BaseModel, TypeAdapter, ValidationError
-from pydantic_core import PydanticSerializationError, core_schema
+from pydantic_core import PydanticSerializationError
 
 from deadletters.common.text import excerpt
 from queues.core.exceptions import InvalidDeclaration, InvalidMessage, PayloadMismatch
+from queues.core.mismatches import ANY_KEY, describe_mismatch
+from queues.core.payloads import UNSET_TOO_LONG
+from queues.core.schemas import FieldMissing, Node, build_validator, item_indexes, list_children, read_schema
+from queues.core.unset import Path, drop_unknown, list_unset, parse_paths, restore_fields_set
 
-Schema = Mapping[str, Any]
-
-MAX_PROBLEMS = 10
-ANY_KEY = "*"
-"""Stands for a list's index, a dictionary's key or an unknown field, so that equal mismatches have equal texts."""
-_ERROR_KINDS = frozenset(get_args(core_schema.ErrorType))
 _SCALARS = (str, int, float, type(None))
+_MAX_INTEGER = 10**4_000
+"""Python and Pydantic convert no more than 4,300 digits."""
+_LARGE_LENGTH = 100_000
 
 
 class Adapter[T]:
@@ -46,26 +49,37 @@ class Adapter[T]:
                 f"{self.class_name} cannot be the payload of {name}. Pass a dataclass or a Pydantic model, whose fields"
                 f" have types that Pydantic supports, and that are defined before the declaration. {error}"
             ) from error
+        self.payload_class = payload_class
+        self.root, nodes = read_schema(self.adapter.core_schema)
+        self.validator = build_validator(self.adapter.core_schema, nodes)
+        self.stopping_validator = build_validator(self.adapter.core_schema, nodes, stops_at_missing=True)
+        self.has_unions = any(node.kind == "union" and node.is_container for node in nodes.values())
+        with_defaults = [node for node in nodes.values() if any(field.default for field in node.fields)]
+        self.has_defaults = bool(with_defaults)
+        self.has_fields_set = any(node.kind == "model-fields" for node in with_defaults)
 
-    def dump(self, payload: T) -> bytes:
-        """Return the JSON of a payload. Raises `InvalidMessage` unless a handler would get an equal object from it."""
+    def dump(self, payload: T) -> tuple[bytes, str]:
+        """Return the JSON of a payload, and the list of its unset fields, which `queues.core.unset` describes.
+
+        Raises:
+            InvalidMessage: A handler would not get an equal object.
+        """
         raw = self._dump(payload)
         if raw is None:
             names = (name for name in _get_fields(payload) or () if self._dump(payload, {name}) is None)
             path = next((f"payload.{name}" for name in names), "the payload")
-            raise InvalidMessage(f"{path} cannot be converted to JSON. Check its type, and its serializer if any")
-        try:
-            difference = _find_difference(payload, self.load_json(raw))
-        except PayloadMismatch as error:
-            raise InvalidMessage(f"the payload does not fit {self.class_name}: {error.problems}") from None
-        if difference == "":
-            raise InvalidMessage(f"the payload must be an instance of {self.class_name}, not {type(payload).__name__}")
-        if difference:
-            raise InvalidMessage(
-                f"payload{excerpt(difference, 300)} would arrive as another value. Check that it has its declared type,"
-                " and that JSON can represent it"
-            )
-        return raw
+            problem = f"{path} cannot be converted to JSON. Check its type, and its serializer if any"
+        else:
+            problem = self._check_round_trip(payload, raw)
+        if raw is not None and not problem:
+            paths = list_unset(payload, json.loads(raw), self.root.options) if self.has_defaults else ()
+            return raw, ",".join(paths)
+        classes = [dict if option.kind == "typed-dict" else option.cls for option in self.root.options]
+        is_other_class = all(classes) and type(payload) not in (self.payload_class, *classes)
+        # A model with parameters, such as Page[int], is a subclass of the class that senders instantiate.
+        if is_other_class and type(payload).__name__ != self.class_name.partition("[")[0]:
+            problem = f"Expected {self.class_name}, got {type(payload).__name__}. Send an instance of {self.class_name}"
+        raise InvalidMessage(problem)
 
     def _dump(self, payload: T, include: set[str] | None = None) -> bytes | None:
         """Return the JSON of the payload, or of its fields in `include`. Return None if Pydantic cannot dump it."""
@@ -74,85 +88,95 @@ class Adapter[T]:
         except PydanticSerializationError:
             return None
 
-    def load(self, value: object) -> T:
-        """Convert a result of `decode_payload`. Raises `PayloadMismatch`, or what a validator raises by mistake."""
+    def _check_round_trip(self, payload: T, raw: bytes) -> str:
+        """Return the reason why `raw` would not be loaded as `payload`, or ""."""
         try:
-            text = json.dumps(value)
+            difference = _find_difference(payload, self._validate(raw))
+        except PayloadMismatch as error:
+            return f"the payload does not fit {self.class_name}: {error.problems}"
+        if difference is None:
+            return ""
+        return (
+            f"payload{excerpt(difference, 300)} would arrive as another value. Check that it has its declared type,"
+            " and that JSON can represent it"
+        )
+
+    def load(self, document: object, unset: str = "") -> T:
+        """Convert a result of `decode_payload`, from which unknown fields that are listed in `unset` may be removed.
+
+        Raises `PayloadMismatch`, or what a validator raises by mistake.
+        """
+        if unset == UNSET_TOO_LONG and self.has_fields_set:
+            raise PayloadMismatch(self.class_name, "the list of its unset fields was too long for the broker")
+        if not unset:
+            return self._load(document)
+        paths = parse_paths(unset)
+        token = item_indexes.set({})
+        try:
+            payload = self._load_known(document, paths)
+            if self.has_fields_set:
+                restore_fields_set(payload, document, paths, self.root.options)
+        finally:
+            item_indexes.reset(token)
+        return payload
+
+    def _load_known(self, document: object, paths: Sequence[Path]) -> T:
+        # A validator may want a field that its class does not declare, so keep such fields for the first try. But a
+        # union would then choose another of its members.
+        if not self.has_unions:
+            with suppress(PayloadMismatch):
+                return self._load(document)
+        drop_unknown(document, paths, self.root.options)
+        return self._load(document)
+
+    def _load(self, document: object) -> T:
+        try:
+            text = json.dumps(document)
         except TypeError, ValueError:
             text = None
         if text is not None:
-            return self.load_json(text)
-        # A number is too long for a float. Pydantic's JSON parser would round it, even for a Decimal.
+            return self._validate(text)
+        # A number is too long for a float, so Pydantic's JSON parser would round it, even for a Decimal. But its rules
+        # for strict fields and unions are other ones for Python values, so the JSON decides whether the payload fits.
+        rounded: list[object] = []
+        payload = self._validate(json.dumps(_replace_long_numbers(document, self.root.options, rounded)))
+        return self._call(self.validator.validate_python, document, strict=False) if rounded else payload
+
+    def _validate(self, text: str | bytes) -> T:
+        # The error for each field that is missing from JSON gets a copy of the whole object, whereas errors about
+        # Python values share theirs. In a union, a missing field is no reason to stop.
+        if len(text) > _LARGE_LENGTH and not self.has_unions:
+            with suppress(FieldMissing):
+                return self._call(self.stopping_validator.validate_json, text)
+            self._call(self.validator.validate_python, json.loads(text), strict=False)
+        return self._call(self.validator.validate_json, text)
+
+    def _call(self, validate: Callable[..., T], value: object, **options: bool) -> T:
         try:
-            return self.adapter.validate_python(value, strict=False)
+            return validate(value, **options)
         except ValidationError as error:
-            mismatch = self._describe(error)
+            mismatch = describe_mismatch(error, self.class_name, self.root)
         raise mismatch
 
-    def load_json(self, text: str | bytes) -> T:
-        try:
-            return self.adapter.validate_json(text)
-        except ValidationError as error:
-            mismatch = self._describe(error)
-        raise mismatch
 
-    def _describe(self, error: ValidationError) -> PayloadMismatch:
-        schema: Schema = self.adapter.core_schema
-        definitions = {definition["ref"]: definition for definition in schema.get("definitions", ())}
-        problems = set()
-        for detail in error.errors(include_url=False, include_context=False, include_input=False)[:1_000]:
-            kind = detail["type"] if detail["type"] in _ERROR_KINDS else "value_error"  # A validator can invent a kind.
-            problems.add(f"{_name_location(detail['loc'], schema, definitions) or 'payload'} ({kind})")
-        return PayloadMismatch(self.class_name, ", ".join(sorted(problems)[:MAX_PROBLEMS]))
-
-
-def _name_location(location: Sequence[str | int], root: Schema, definitions: Mapping[str, Schema]) -> str:
-    """Return a path such as "lines.*.sku". The schema tells the declared fields from the keys of the input."""
-    names = []
-    schemas: list[Schema] = [root]
-    for part in location:
-        containers = [container for schema in schemas for container in _unwrap(schema, definitions)]
-        choices = [choice for container in containers for choice in _list_choices(container)]
-        fields = [field for container in containers for aliases, field in _list_fields(container) if part in aliases]
-        items = [item for container in containers for item in _list_items(container)]
-        if fields and not items:
-            names.append(str(part))
-        elif not choices:  # Pydantic also names the member of a union, which is left out.
-            names.append(ANY_KEY)
-        schemas = [*choices, *fields, *items]
-    return ".".join(names)
-
-
-def _unwrap(schema: Schema, definitions: Mapping[str, Schema]) -> Iterator[Schema]:
-    """Yield the schemas inside of defaults, validators and the like, which add nothing to an error's location."""
-    inner = [schema[key] for key in ("schema", "json_schema", "lax_schema") if key in schema]
-    inner += schema.get("steps", ())
-    if schema.get("schema_ref") in definitions:
-        inner.append(definitions[schema["schema_ref"]])
-    if not inner:
-        yield schema
-    for each in inner:
-        yield from _unwrap(each, definitions)
-
-
-def _list_choices(schema: Schema) -> list[Schema]:
-    choices = schema.get("choices", ())
-    members = choices.values() if isinstance(choices, Mapping) else choices
-    return [member[0] if isinstance(member, tuple) else member for member in members]
-
-
-def _list_fields(schema: Schema) -> Iterator[tuple[list[object], Schema]]:
-    """Yield the names, including the aliases, and the schema of each field."""
-    fields = schema.get("fields", ())
-    for name, field in fields.items() if isinstance(fields, Mapping) else ((field["name"], field) for field in fields):
-        alias = field.get("validation_alias")
-        paths = alias if isinstance(alias, list) else [alias]
-        yield [name, *(path[0] if isinstance(path, list) else path for path in paths)], field
-
-
-def _list_items(schema: Schema) -> list[Schema]:
-    items = schema.get("items_schema") or schema.get("values_schema") or []
-    return items if isinstance(items, list) else [items]
+def _replace_long_numbers(value: Any, options: Sequence[Node], rounded: list[object]) -> Any:
+    """Return a copy of a JSON value that `json.dumps` accepts. Add each number that loses digits to `rounded`."""
+    if isinstance(value, dict):
+        return {key: _replace_long_numbers(item, list_children(options, key), rounded) for key, item in value.items()}
+    if isinstance(value, list):
+        children = list_children(options, 0)
+        return [_replace_long_numbers(item, children, rounded) for item in value]
+    is_long_integer = isinstance(value, int) and abs(value) > _MAX_INTEGER
+    if not is_long_integer and not isinstance(value, Decimal):
+        return value
+    kinds = {option.kind for option in options}
+    if kinds == {"decimal"}:
+        return str(Decimal(value))
+    if kinds != {"float"}:
+        rounded.append(value)
+    if is_long_integer:
+        return _MAX_INTEGER if value > 0 else -_MAX_INTEGER
+    return float(value)
 
 
 def _get_fields(value: object) -> Mapping[str, object] | None:

@@ -4,6 +4,9 @@ The docstring of a `QueuesError` subclass is also its error message when it is r
 exceptions are defined in `deadletters.common`, because the Celery client uses them too.
 """
 
+from collections.abc import Sequence
+from typing import NamedTuple
+
 from deadletters.common.exceptions import CannotReplay as CannotReplay
 from deadletters.common.exceptions import DestinationMissing as DestinationMissing
 from deadletters.common.exceptions import NoHandler as NoHandler
@@ -33,12 +36,26 @@ class PayloadUnreadable(QueuesError):
         self.reason = reason
 
 
+class Problem(NamedTuple):
+    """A value that does not fit its class. `path` has "*" for the keys of the input, which can be secrets."""
+
+    path: str
+    path_with_keys: str
+    words: str
+
+
 class PayloadMismatch(QueuesError):
     """A payload does not fit its `MessageType`. `problems` names fields and kinds of error, but no data."""
 
-    def __init__(self, class_name: str, problems: str) -> None:
-        super().__init__(f"The payload does not fit {class_name}: {problems}")
+    def __init__(self, class_name: str, problems: str, *, remedy: str = "", details: Sequence[Problem] = ()) -> None:
+        super().__init__(f"The payload does not fit {class_name}: {problems}" + (f". {remedy}" if remedy else ""))
         self.problems = problems
+        self.details = details
+
+    def explain(self, *, with_keys: bool = False) -> str:
+        """Return the problems in words, with the index of each item, for a user who edits the payload."""
+        lines = (f"{each.path_with_keys if with_keys else each.path}: {each.words}" for each in self.details)
+        return "; ".join(dict.fromkeys(lines)) or self.problems
 
 
 class HandlerConflict(QueuesError):

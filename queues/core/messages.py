@@ -9,7 +9,7 @@ import builtins
 import json
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 from uuid import UUID, uuid5
@@ -63,7 +63,7 @@ class MessageType[Payload = Any]:
         try:
             from queues.core.declarations import Adapter
         except ImportError as error:
-            remedy = "Install Deadletters with the extra `pydantic`, or run `pip install 'pydantic>=2.10'`."
+            remedy = "Install Deadletters with the extra `pydantic`, or run `pip install 'pydantic>=2.14'`."
             raise InvalidDeclaration(f"The declaration of {name} needs Pydantic. {remedy}") from error
         self.name = name
         self.payload_class = payload_class
@@ -160,7 +160,9 @@ class NewMessage:
         """Prepare the payload for storage. See `encode_payload` for the arguments and errors."""
         adapter = self.type.adapter if isinstance(self.type, MessageType) else None
         if self.raw is None and adapter:
-            return encode_bytes(adapter.dump(self.payload), limits=limits, keep_bytes=keep_bytes)
+            raw, unset = adapter.dump(self.payload)
+            encoded = encode_bytes(raw, limits=limits, keep_bytes=keep_bytes)
+            return replace(encoded, unset=unset) if unset else encoded
         if self.raw is None:
             return encode_payload(self.payload, limits=limits, encoder=encoder, keep_bytes=keep_bytes)
         encoded = encode_bytes(self.raw, limits=limits, keep_bytes=True)

@@ -24,6 +24,8 @@ from queues.core.exceptions import InvalidMessage, PayloadUnreadable
 
 PLACEHOLDER_KEY = "$deadletters"
 """The key that identifies a jsonb value as a placeholder rather than the payload."""
+UNSET_TOO_LONG = "?"
+"""Replaces a list of unset fields that does not fit into a header."""
 
 # Matches a whole JSON string, such as "a[0]", or one bracket or brace, so that brackets inside strings are skipped.
 # Possessive quantifiers and the optional closing quote keep the matching time linear, even for malformed JSON.
@@ -59,11 +61,13 @@ class EncodedPayload:
         json: Text that PostgreSQL accepts as jsonb: the payload or a placeholder.
         raw: The original bytes, or None if `json` is sufficient.
         size: The length of the original bytes.
+        unset: The fields of a typed payload that its sender has not set. See `queues.core.unset`.
     """
 
     json: str
     raw: bytes | None
     size: int
+    unset: str = ""
 
 
 def encode_payload(
@@ -375,3 +379,9 @@ def read_metadata(text: str, max_depth: int) -> Mapping[str, Any]:
     except (ValueError, RecursionError) as exc:
         raise PayloadUnreadable("the metadata cannot be read") from exc
     return metadata if isinstance(metadata, dict) else {}
+
+
+def get_unset(metadata: Mapping[str, Any]) -> str:
+    """Return the list of a payload's unset fields from its message's metadata, or "" if there is none."""
+    unset = metadata.get("unset")
+    return unset if isinstance(unset, str) else ""

@@ -101,13 +101,15 @@ class Handler:
         code = getattr(inspect.unwrap(self.function), "__code__", None)
         return self.name, getattr(code, "co_firstlineno", None)
 
-    @property
-    def entry_point(self) -> Callable[[Any], object]:
-        """The function to call with a message whose payload is plain JSON. It can raise `PayloadMismatch`."""
+    def get_entry_point(self, unset: str) -> Callable[[Any], object]:
+        """Return the function to call with a message whose payload is plain JSON. It can raise `PayloadMismatch`.
+
+        `unset` lists the payload's fields that the sender has not set.
+        """
         if self.declaration is None:
             return self.function
         load = self.declaration.adapter.load
-        return lambda message: self.function(message._replace(payload=load(message.payload)))
+        return lambda message: self.function(message._replace(payload=load(message.payload, unset)))
 
     def get_retry_limits(self, default: RetryLimits) -> RetryLimits:
         """Return the handler's limits, taking those that it does not set from `default`."""

@@ -22,7 +22,7 @@ from queues.core.exceptions import DeadLetterPurged, PayloadUnreadable
 from queues.core.hooks import DeadLetter
 from queues.core.messages import Message, MessageMeta
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind, Skipped
-from queues.core.payloads import decode_payload, read_metadata
+from queues.core.payloads import decode_payload, get_unset, read_metadata
 from queues.core.registry import Handler, registry
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, Queue
 from queues.drainer.delivery import WORKER_LOST_MESSAGE, Delivery, Result
@@ -162,7 +162,8 @@ def prepare(delivery: Delivery) -> Callable[[], object] | Result:
         # `hook_for` marks an `on_dead_letter` hook, which receives a `DeadLetter` instead of a `Message`.
         argument = _prepare_hook(delivery, message) if handler.hook_for else message
         delivery.headers = get_headers(argument)
-        return _with_tracing(partial(call_with_message, handler.entry_point, argument), message)
+        unset = get_unset(read_metadata(body.metadata, conf().max_payload_depth)) if handler.declaration else ""
+        return _with_tracing(partial(call_with_message, handler.get_entry_point(unset), argument), message)
     except PayloadUnreadable as error:
         return _reject(delivery, Cause.UNREADABLE, f"The payload cannot be read: {error}")
 

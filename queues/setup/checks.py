@@ -4,10 +4,12 @@ The checks tagged `database` query the database, so a plain `check` skips them. 
 run them. No other check may connect, even if it is given `databases`, because a worker must start without a database.
 """
 
+import json
 import os
 import socket
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import Any
 
 from celery import current_app
@@ -16,7 +18,8 @@ from django.conf import settings
 from django.core import checks
 from django.core.checks import CheckMessage, register
 from django.core.management import CommandError
-from django.db import DEFAULT_DB_ALIAS, connection, router
+from django.db import DEFAULT_DB_ALIAS, connection, connections, router
+from django.db.backends.dummy.base import DatabaseWrapper as DummyDatabase
 from django.db.migrations.recorder import MigrationRecorder
 from django.db.models import Model
 from kombu.serialization import registry
@@ -24,7 +27,10 @@ from psycopg import IsolationLevel
 
 from deadletters.common.connections import HEARTBEAT_SECONDS, get_broker_timeouts
 from deadletters.common.text import escape_controls
-from queues.conf import UNVERSIONED, conf, dead_letter_store, parse_route
+from queues.conf import UNVERSIONED, conf, dead_letter_store, get_json_encoder, parse_route
+from queues.core.exceptions import PayloadMismatch
+from queues.core.payloads import decode_payload, encode_payload
+from queues.core.registry import registry as handlers
 from queues.db import fetch_value, get_missing_options
 from queues.maintenance import stranded
 from queues.masking.text import mask_text
@@ -300,6 +306,58 @@ def check_queued_messages(*, databases: Sequence[str] | None = None, **_: Any) -
 def _join_names(names: Sequence[str]) -> str:
     text = escape_controls(", ".join(map(mask_text, names[:MAX_NAMES])))
     return f"{text} and others" if len(names) > MAX_NAMES else text
+
+
+@register()
+def check_schedule_payloads(**_: Any) -> list[CheckMessage]:
+    """Check that the payloads of the `queues.send` entries in Celery's `beat_schedule` fit their declared classes."""
+    entries = current_app.conf.beat_schedule.items()
+    return _check_payloads(
+        (name, entry.get("args"), entry.get("kwargs"))
+        for name, entry in entries
+        if isinstance(entry, Mapping) and entry.get("task") == "queues.send"
+    )
+
+
+@register(checks.Tags.database)
+def check_periodic_task_payloads(*, databases: Sequence[str] | None = None, **_: Any) -> list[CheckMessage]:
+    """Check the rows of django-celery-beat, like `check_schedule_payloads`."""
+    label = "django_celery_beat"
+    if not apps.is_installed(label) or DEFAULT_DB_ALIAS not in (databases or ()):
+        return []
+    rows = apps.get_model(label, "PeriodicTask").objects.filter(task="queues.send", enabled=True)
+    rows = rows.exclude(name__in=current_app.conf.beat_schedule)  # Beat overwrites these from the setting.
+    if rows.db != DEFAULT_DB_ALIAS or rows.model._meta.db_table not in connection.introspection.table_names():
+        return []
+    entries = []
+    for name, args, kwargs in rows.values_list("name", "args", "kwargs"):
+        with suppress(ValueError, RecursionError):
+            entries.append((name, json.loads(args or "[]"), json.loads(kwargs or "{}")))
+    return _check_payloads(entries)
+
+
+def _check_payloads(entries: Iterable[tuple[str, Any, Any]]) -> list[CheckMessage]:
+    """Check the `(name, args, kwargs)` of beat's entries. An error would keep every worker from starting, so warn."""
+
+    def check(name: str, args: Any, kwargs: Any) -> CheckMessage | None:
+        for alias in connections:  # A validator may make a query, but a check must not connect.
+            connections[alias] = DummyDatabase(connections.settings[alias], alias)
+        try:
+            arguments = dict(zip(("message_type", "payload"), args or (), strict=False)) | dict(kwargs or {})
+            if declaration := handlers.get_declaration(arguments["message_type"]):
+                limits = conf().payload_limits()
+                encoded = encode_payload(arguments["payload"], limits=limits, encoder=get_json_encoder())
+                declaration.adapter.load(decode_payload(encoded.json, encoded.raw, limits=limits))
+        except PayloadMismatch as error:
+            message = f"The payload of the beat entry {name!r} does not fit its declared class: {error.explain()}."
+            return checks.Warning(message, hint="Correct the entry. Each run becomes a dead letter.", id="queues.W021")
+        except Exception:  # The arguments are invalid, or a validator needs the database, so the result is unknown.
+            return None
+        return None
+
+    with ThreadPoolExecutor(max_workers=1) as executor:  # A thread has its own `connections`.
+        results = [executor.submit(check, *entry) for entry in entries]
+    return [message for result in results if (message := result.result())]
 
 
 @register()

@@ -7,8 +7,8 @@ CREATE FUNCTION queues_compared_headers(p_metadata jsonb, p_ignored text) RETURN
                 ELSE p_metadata -> 'headers' END
 $$;
 
--- Deletes the messages directly behind p_message in its stream that have the same type, payload and headers. Returns
--- their number, which is 0 if the stream is no longer leased with p_token.
+-- Deletes the messages directly behind p_message in its stream that have the same type, payload, unset fields and
+-- headers. Returns their number, which is 0 if the stream is no longer leased with p_token.
 --
 -- A message that is not due yet is deleted only if it was sent with no longer a delay than p_message. So a debounced
 -- burst is merged, but a message for tomorrow still runs tomorrow.
@@ -55,6 +55,7 @@ BEGIN
             AND (w.message_type = v_first.message_type AND w.event_data = v_first.event_data
                  -- If jsonb cannot hold a payload exactly, event_data is only a placeholder.
                  AND w.envelope_raw IS NOT DISTINCT FROM v_first.envelope_raw
+                 AND w.metadata -> 'unset' IS NOT DISTINCT FROM v_first.metadata -> 'unset'
                  AND w.scope IS NOT DISTINCT FROM v_first.scope
                  AND queues_compared_headers(w.metadata, p_ignored_headers) IS NOT DISTINCT FROM v_headers
                  AND (w.scheduled_for <= clock_timestamp() OR w.metadata -> 'delay_seconds' <= v_first.metadata -> 'delay_seconds')

@@ -74,7 +74,8 @@ def run[Payload](
         raise NoHandler(f"No handler is registered for {name}.")
     encoded = _encode(message_type, payload)
     message = _build_message(handler, INBOX, handler.type, encoded, attempts=attempts, delays=delays)
-    return call_with_message(handler.entry_point, message._replace(id=message_id or message.id, headers=headers or {}))
+    message = message._replace(id=message_id or message.id, headers=headers or {})
+    return call_with_message(handler.get_entry_point(encoded.unset), message)
 
 
 def apply(

@@ -15,7 +15,7 @@ from queues.conf import conf
 from queues.core import calling
 from queues.core.exceptions import CannotReplay, NoHandler, PayloadUnreadable, TimeLimitExceeded
 from queues.core.messages import Message, MessageMeta, as_uuid
-from queues.core.payloads import PayloadLimits, decode_payload, parse_members
+from queues.core.payloads import PayloadLimits, decode_payload, get_unset, parse_members
 from queues.core.registry import Handler, registry
 from queues.core.sources import INBOX, PERSPECTIVES
 from queues.drainer.dispatch import get_time_limit
@@ -80,7 +80,7 @@ def _prepare_handler(export: Export) -> Replay:
         calling.deadline_getter.set(lambda: deadline)  # An async handler is cancelled at this time.
         # `hook_for` is set for an `on_dead_letter` hook, which takes a `DeadLetter` instead of a `Message`.
         argument = hooks.parse_dead_letter(message) if handler.hook_for else message
-        return calling.call_with_message(handler.entry_point, argument)
+        return calling.call_with_message(handler.get_entry_point(get_unset(export.metadata)), argument)
 
     return Replay(
         name=registered_type,

@@ -15,7 +15,7 @@ class OutgoingMessage:
         event_data: The payload as JSON text, normalised by PostgreSQL.
         envelope_raw: The original payload bytes, if stored. They take precedence over `event_data`.
         envelope_bytes: The size of the payload in bytes.
-        metadata: `{"headers": {...}, "stream": "name"}`. Both keys are optional.
+        metadata: `{"headers": {...}, "stream": "name", "unset": "paths"}`. Each key is optional.
         waited: How long the message has waited for its destination. The time counts from the message's creation, or
             from the opening of the destination's circuit breaker, whichever is later.
         recovery_token: Set if the message is the recovery of a dead letter. The consumer uses the token to confirm that

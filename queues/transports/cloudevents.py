@@ -8,7 +8,10 @@ from collections.abc import Mapping
 
 from deadletters.common.tokens import TOKEN_HEADER
 from queues.conf import conf
+from queues.core.messages import MAX_HEADER_LENGTH
+from queues.core.payloads import UNSET_TOO_LONG, get_unset
 from queues.transports.base import OutgoingMessage
+from queues.transports.incoming import UNSET_ATTRIBUTE, UNSET_HEADERS
 
 CONTENT_TYPE = "application/json"
 
@@ -30,15 +33,18 @@ def get_stream(message: OutgoingMessage) -> str:
 def build_headers(message: OutgoingMessage, prefix: str = "ce-") -> dict[str, str]:
     """Return the CloudEvents attributes, whose names start with `prefix`, merged with the message's custom headers.
 
-    Custom headers can override the source and the time, but not the id, the type or the stream.
+    Custom headers can override the source and the time, but not the id, the type, the stream or the unset fields.
     """
     headers = {f"{prefix}source": conf().service, f"{prefix}time": message.sent_at.isoformat()}
     custom_headers = message.metadata.get("headers")
     if isinstance(custom_headers, Mapping):
-        headers.update(custom_headers)
+        headers.update((name, value) for name, value in custom_headers.items() if name not in UNSET_HEADERS)
     attributes = {"specversion": "1.0", "id": str(message.message_id), "type": message.message_type}
     if stream := get_stream(message):
         attributes["partitionkey"] = stream
+    if unset := get_unset(message.metadata):
+        is_too_long = len(prefix + UNSET_ATTRIBUTE + unset) > MAX_HEADER_LENGTH
+        attributes[UNSET_ATTRIBUTE] = UNSET_TOO_LONG if is_too_long else unset
     headers |= {prefix + name: value for name, value in attributes.items()}
     if message.recovery_token:
         headers[TOKEN_HEADER] = message.recovery_token

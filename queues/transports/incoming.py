@@ -29,6 +29,9 @@ from queues.core.payloads import PayloadLimits
 
 ATTRIBUTE_PREFIXES = ("ce-", "cloudEvents:", "cloudEvents_", "ce_")
 """Header prefixes of the HTTP, AMQP and Kafka bindings of CloudEvents."""
+UNSET_ATTRIBUTE = "unsetfields"
+"""The CloudEvents extension that carries the list of a typed payload's unset fields."""
+UNSET_HEADERS = frozenset(prefix + UNSET_ATTRIBUTE for prefix in ATTRIBUTE_PREFIXES)
 STRUCTURED_CONTENT_TYPE = "application/cloudevents+json"
 
 
@@ -88,6 +91,11 @@ class IncomingMessage:
         value = self._get_attribute("partitionkey")
         return value if is_storable_text(value) and len(value) <= MAX_NAME_LENGTH else None
 
+    def get_unset(self) -> str:
+        """Return the list of the payload's unset fields, or "" if it is missing or invalid."""
+        value = self._get_attribute(UNSET_ATTRIBUTE)
+        return value if is_storable_text(value) and len(value) <= MAX_HEADER_LENGTH else ""
+
     def get_id(self) -> UUID | None:
         """Return the UUID by which the inbox deduplicates the message, or None if the message has no usable ID.
 
@@ -107,6 +115,8 @@ class IncomingMessage:
         """Return the headers as strings. Numbers and tables, such as RabbitMQ's `x-death`, become JSON."""
         headers = {}
         for name, value in self.headers.items():
+            if name in UNSET_HEADERS:  # A handler that passes its headers on must not describe another payload.
+                continue
             if isinstance(value, str):
                 headers[safe_str(name)] = value
             elif value is not None:

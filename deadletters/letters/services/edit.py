@@ -41,7 +41,7 @@ from deadletters.models.run_reasons import ItemReason
 from deadletters.subjects import scan
 from queues.conf import conf
 from queues.core.exceptions import InvalidMessage, PayloadMismatch
-from queues.core.payloads import EncodedPayload, decode_payload, encode_bytes
+from queues.core.payloads import EncodedPayload, decode_payload, encode_bytes, get_unset, read_metadata
 from queues.core.registry import registry
 from queues.db import fetch_value
 from queues.models import Source
@@ -181,10 +181,13 @@ def restore_payload(*, user: Any, dead_letter_id: UUID, version: int, reason: st
     """
     actor = authorize_letter(user, EDIT.permission, dead_letter_id)
     number = save_version(dead_letter_id, actor, require_reason(reason), row_version, restore=version)
-    letter = DeadLetter.objects.only("source_table", "message_type").get(pk=dead_letter_id)
+    letter = DeadLetter.objects.only("source_table", "message_type", "metadata").get(pk=dead_letter_id)
     if version > 1 and registry.get_declaration(letter.message_type):  # An edit can always be undone.
         _text, secrets, _is_json = _load_masked(letter.pk, None, MAX_PAYLOAD_BYTES, versions.get_parameters(letter.pk))
-        _check_declaration(letter, versions.get_text(letter.pk), user, has_secrets=bool(secrets))
+        unset = get_unset(
+            read_metadata(letter.metadata, conf().max_payload_depth)
+        )  # A copy of the original has a list.
+        _check_declaration(letter, versions.get_text(letter.pk), user, has_secrets=bool(secrets), unset=unset)
     return number
 
 
@@ -315,10 +318,11 @@ def _validate_edit(
 
 
 def _check_declaration(
-    letter: DeadLetter, text: str, user: AbstractBaseUser | AnonymousUser, *, has_secrets: bool
+    letter: DeadLetter, text: str, user: AbstractBaseUser | AnonymousUser, *, has_secrets: bool, unset: str = ""
 ) -> None:
+    may_reveal = can_reveal(user, [letter.source_table])
     if problems := find_mismatch(
-        letter, text, has_secrets=has_secrets, can_reveal=can_reveal(user, [letter.source_table])
+        letter, text, has_secrets=has_secrets, can_reveal=may_reveal, unset=unset, with_keys=not has_secrets
     ):
         message = _("does not fit its declared class: %(problems)s") % {"problems": problems}
         raise field_error("payload", message, code=ItemReason.PAYLOAD_MISMATCH)
@@ -328,11 +332,14 @@ def can_reveal(user: AbstractBaseUser | AnonymousUser, sources: Iterable[str] | 
     return get_allowed_sources(user, permissions.REVEAL).covers(sources)
 
 
-def find_mismatch(letter: DeadLetter, text: str, *, has_secrets: bool, can_reveal: bool) -> str:
+def find_mismatch(
+    letter: DeadLetter, text: str, *, has_secrets: bool, can_reveal: bool, unset: str = "", with_keys: bool = False
+) -> str:
     """Return the fields for which the `MessageType` of a letter would reject the unmasked JSON `text`, or "".
 
     A validator could compare a masked value with one that the user has entered, and so confirm a guess. A payload that
-    `has_secrets` is therefore checked only for a user who could reveal them anyway.
+    `has_secrets` is therefore checked only for a user who could reveal them anyway. `with_keys` quotes the
+    payload's keys, so the result must not be stored.
     """
     is_message = letter.source_table in (Source.INBOX, Source.OUTBOX, Source.BROKER)
     declaration = registry.get_declaration(letter.message_type) if is_message else None
@@ -340,9 +347,9 @@ def find_mismatch(letter: DeadLetter, text: str, *, has_secrets: bool, can_revea
         return ""
     try:
         with transaction.atomic():  # A validator can make a query that fails.
-            declaration.adapter.load(decode_payload(text, None, limits=conf().payload_limits()))
+            declaration.adapter.load(decode_payload(text, None, limits=conf().payload_limits()), unset)
     except PayloadMismatch as error:
-        return error.problems
+        return error.explain(with_keys=with_keys)
     except Exception as error:  # The handler would fail too. The error's text can quote the payload.
         return f"payload ({type(error).__name__})"
     return ""

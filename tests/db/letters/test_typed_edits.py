@@ -73,7 +73,13 @@ def patch_hint(user, hint):
 
 
 @pytest.mark.parametrize(
-    ("text", "named"), [('{"until": "soon"}', "until"), ('{"until": "2027-02-01", "hint": "bug"}', "KeyError")]
+    ("text", "named"),
+    [
+        ('{"until": "soon"}', "until"),
+        ('{"until": "2027-02-01", "hint": "bug"}', "KeyError"),
+        ('{"until": "2027-02-01", "hnit": ""}', "hnit"),
+        ('{"until": "2027-02-01", "Hint2": ""}', "Hint2"),
+    ],
 )
 def test_edit_that_does_not_fit_is_refused(editor, text, named):
     letter = fail()
@@ -87,8 +93,8 @@ def test_edit_that_does_not_fit_is_refused(editor, text, named):
 def test_edit_is_stored_as_typed_and_can_be_undone(editor):
     letter = fail(until="never")
 
-    edit(letter, '{"until": "2027-02-01T00:00:00", "unknown": 1}', editor)
-    assert payload_of(letter) == {"until": "2027-02-01T00:00:00", "unknown": 1}
+    edit(letter, '{"until": "2027-02-01T00:00:00"}', editor)
+    assert payload_of(letter) == {"until": "2027-02-01T00:00:00"}
 
     restore(letter, 1, editor)
     assert payload_of(letter) == {"until": "never"}
@@ -117,7 +123,7 @@ def test_masked_payload_is_checked_only_for_a_user_who_may_reveal_it(editor, lea
     letter = fail(password=password, hint="?")
     guess = get_draft(dead_letter_id=letter.pk, user=editor).text.replace('"?"', f'"{password}"')
 
-    with pytest.raises(ValidationError, match="value_error"):
+    with pytest.raises(ValidationError, match="validator"):
         edit(letter, guess, lead)
 
     assert edit(letter, guess, editor) == 2

@@ -7,6 +7,9 @@
 -- equals an earlier version. If that version's id were reused, an operator could type a guess for a masked value, and
 -- learn from the id that the guess was right. A restored version keeps its message id.
 --
+-- The metadata key `unset` lists the fields that the sender has not set, so it belongs to the original payload. An edit
+-- removes the key, and restoring the original brings it back from that version's envelope.
+--
 -- p_event_data: the new JSON.
 -- p_raw: the exact bytes of the new payload, if jsonb cannot represent them.
 -- p_bytes: the size of the new payload.
@@ -36,6 +39,9 @@ BEGIN
         v_new.envelope := jsonb_set(
             CASE jsonb_typeof(v_letter.envelope) WHEN 'object' THEN v_letter.envelope ELSE '{}' END,
             '{event_data}', p_event_data);
+        IF jsonb_typeof(v_new.envelope -> 'metadata') = 'object' THEN
+            v_new.envelope := v_new.envelope #- '{metadata, unset}';
+        END IF;
         v_new.envelope_raw := p_raw;
         v_new.envelope_bytes := p_bytes;
         v_new.message_id := gen_random_uuid();
@@ -50,6 +56,9 @@ BEGIN
             p_editor, p_reason, p_now);
     UPDATE wh_dead_letters l
        SET envelope = v_new.envelope, envelope_raw = v_new.envelope_raw, envelope_bytes = v_new.envelope_bytes,
+           metadata = CASE WHEN jsonb_typeof(l.metadata) <> 'object' THEN l.metadata
+                           ELSE l.metadata - 'unset'
+                                || jsonb_strip_nulls(jsonb_build_object('unset', v_new.envelope #> '{metadata, unset}')) END,
            edited_version = v_version, row_version = l.row_version + 1
      WHERE l.dead_letter_id = p_dead_letter_id;
     RETURN v_version;

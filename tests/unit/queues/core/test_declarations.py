@@ -106,8 +106,11 @@ def declare(payload_class):
         (Export(1, extra=float("inf")), "payload.extra"),
         (Export(1, extra={"at": datetime.now(UTC)}), "payload.extra[*]"),
         (Export(1, extra=object()), "payload.extra"),
-        (LongExport(1), "instance of Export"),
-        ({"job_id": 1}, "instance of Export"),
+        (LongExport(1), "Expected Export, got LongExport"),
+        ({"job_id": 1}, "Expected Export, got dict"),
+        (Line("a"), "Expected Export, got Line"),
+        (Invoice(kind="invoice"), "Expected Export, got Invoice"),
+        (None, "Expected Export, got NoneType"),
     ],
 )
 def test_sender_refuses_a_payload_that_would_not_arrive_equal(payload, named):
@@ -159,10 +162,10 @@ def test_strict_model_with_an_alias_and_a_computed_field_round_trips():
     assert testing.run(declare(Payment), payment) == payment
 
 
-def test_plain_json_with_a_missing_optional_field_or_an_unknown_one_is_accepted():
+def test_plain_json_with_a_missing_optional_field_is_accepted():
     declare(Export)
 
-    assert testing.run(NAME, {"job_id": 1, "added_by_the_next_build": True}) == Export(1)
+    assert testing.run(NAME, {"job_id": 1}) == Export(1)
 
 
 def test_number_that_a_float_would_round_keeps_its_digits():
