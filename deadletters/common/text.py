@@ -11,6 +11,7 @@ MASK = "••••••"
 # make one name look like another. The final lookahead skips the \r of \r\n. It comes last, because a search is several
 # times faster if its pattern starts with one set of characters.
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069](?!(?<=\r)\n)")
+_COLOUR = re.compile(r"(?:\x1b|\\x1b|\\u001b)\[[\d;:]{0,40}+[mK]")
 _RAW_IN_JSON = re.compile(r"[\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 _LINE_BREAKS = str.maketrans({"\n": r"\n", "\r": r"\r", "\u2028": r"\u2028", "\u2029": r"\u2029"})
 _PLAIN_BYTES = b"\t\n" + bytes(range(0x20, 0x7F))
@@ -41,6 +42,11 @@ def escape_controls(text: str) -> str:
 
     is_plain = text.isascii() and not text.encode().translate(None, delete=_PLAIN_BYTES)  # Faster than a search.
     return make_storable(text if is_plain else _CONTROL_CHARACTER.sub(escape, text))
+
+
+def remove_colours(text: str) -> str:
+    """Remove a terminal's colour codes, even if `escape_controls` or JSON has escaped them."""
+    return _COLOUR.sub("", text) if "\x1b" in text or "1b[" in text else text
 
 
 def escape_line(text: str) -> str:

@@ -25,9 +25,10 @@ from urllib.parse import quote, quote_plus, unquote
 from django.utils.functional import cached_property
 
 from deadletters.common.json_text import Gap, JSONObject
-from deadletters.common.text import escape_controls, make_storable
+from deadletters.common.text import escape_controls, make_storable, remove_colours
 from queues.masking.documents import Masked, MaskedJSON
 from queues.masking.secrets.formats import Span
+from queues.masking.secrets.names import fold_case
 from queues.masking.secrets.values import is_empty, is_known_word, looks_generated
 from queues.masking.text import MASK, MAX_TEXT_LENGTH, TOO_COMPLEX, mask_text
 from queues.masking.unexamined import PART_LENGTH, Unexamined, split_words
@@ -54,6 +55,11 @@ _AFTER_VALUE = re.compile(r"""\\*+['"`)\],;&}@\r\n]|\Z""")
 # An offset inside a word, that is, between two letters or digits. An offset directly after an escape (\n, %20) or after
 # the "-p" of `mysql -px` does not match, because a new word starts there.
 _INSIDE_WORD = re.compile(r"(?<=[^\W_])(?<!\\[nrt])(?<!%[0-9A-F]{2})(?<!\\x[0-9a-f]{2})(?<! -p)(?=[^\W_])")
+# An offset between two letters or two digits. A name can join a word to a number, as in "order1042".
+_INSIDE_NAME_PART = re.compile(r"(?<=[^\W\d_])(?=[^\W\d_])|(?<=\d)(?=\d)")
+# A value inside a text, such as the ID in "/customers/42", but not a part of a date, an amount or an e-mail address.
+_VALUE_IN_TEXT = re.compile(r"[\w@+-]++(?>\.[\w@+-]++)*+")
+_CONTEXT_LENGTH = 50  # How many characters on each side of a match are read to find its delimiters.
 # The predictable parts of a stack trace: a Python frame with its source lines, a Java or .NET frame ("at ..."), the
 # name of an exception class, and Python's heading.
 _FRAME = re.compile(
@@ -79,9 +85,12 @@ class Secrets:
 
     Never pass a payload that a user has edited. The user could put a guess in a secret field, and see whether the guess
     is then masked in the error.
+
+    The first of the `documents` is the payload.
     """
 
     def __init__(self, *documents: MaskedJSON) -> None:
+        self._payload = documents[0].value if documents else None
         self._masks = [
             masked
             for document in documents
@@ -108,6 +117,11 @@ class Secrets:
             if len(value) >= _MIN_LENGTH and not is_empty(value) and not is_known_word(value)
             for spelling in _spell(value)
         }
+
+    @cached_property
+    def _shown_values(self) -> set[str]:
+        """The keys and values that the masked payload shows, as the 42 of `{"id": 42, "auth": {"id": 42}}`."""
+        return {value for text in iter_texts(self._payload) for value in (text, *_VALUE_IN_TEXT.findall(text))}
 
     @property
     def is_empty(self) -> bool:
@@ -138,9 +152,36 @@ class Secrets:
         """Return True if a short text, such as a subject's ID, repeats a value that is masked, or that may be.
 
         As in `hide`, any value of a document that is too large to examine may be, if that has a sign of a secret.
+        A value that the masked payload also shows does not count.
         """
+        return not self._is_searchable or any(self._select_hidden(name, self._find_known(name)))
+
+    def hide_in_name(self, name: str) -> str:
+        """Return a name that a sender has built from its message, such as a stream's, with the secrets masked.
+
+        Unlike in `hide`, case is ignored, and a short secret needs no quotes: "Anna" is masked in "user-anna". A value
+        that the masked payload also shows is kept.
+        """
+        if not self._is_searchable or len(self._spellings) * len(name) > _MAX_SEARCHED_CHARACTERS:
+            return MASK
+        lowercase = fold_case(name)
+        matches = (
+            span
+            for secret in self._spellings
+            for span in _find_all(lowercase, fold_case(secret))
+            if _DISTINCTIVE.match(secret) or not any(_INSIDE_NAME_PART.match(name, offset) for offset in span)
+        )
+        spans = list(islice(self._select_hidden(name, matches), _MAX_MATCHES))
+        if len(spans) == _MAX_MATCHES:
+            return MASK
+        return mask_text(name, known=spans) if spans else name
+
+    def _select_hidden(self, name: str, matches: Iterable[Span]) -> Iterator[Span]:
+        """Yield the `matches` in a name, and its parts from unexamined documents, unless the payload shows them."""
         shared = (span for document in self._unexamined for span in _find_shared(name, document))
-        return not self._is_searchable or any(start < end for start, end in chain(self._find_known(name), shared))
+        for start, end in chain(matches, shared):
+            if start < end and self._shown_values.isdisjoint((name, name[start:end])):
+                yield start, end
 
     def hide_in_json(self, value: Any) -> Any:
         """Return a copy of an already masked JSON value, with `hide` applied to every key and value."""
@@ -315,8 +356,12 @@ def _find_all(text: str, part: str) -> Iterator[Span]:
 def _stands_alone(text: str, start: int, end: int) -> bool:
     """Return True if `text[start:end]` is not part of a longer word.
 
-    A very short match must also be between delimiters, such as quotes, brackets or commas.
+    A very short match must also be between delimiters, such as quotes, brackets or commas. Terminal colours are
+    ignored, because their final "m" would count as a part of the word.
     """
+    before = remove_colours(text[max(start - _CONTEXT_LENGTH, 0) : start])
+    text = before + text[start:end] + remove_colours(text[end : end + _CONTEXT_LENGTH])
+    start, end = len(before), len(before) + end - start
     if _SHORT.fullmatch(text, start, end):
         return bool(_BEFORE_VALUE.search(text, max(start - 2, 0), start) and _AFTER_VALUE.match(text, end))
     return not _INSIDE_WORD.match(text, start) and not _INSIDE_WORD.match(text, end)

@@ -11,7 +11,7 @@ Masking never raises: a part that cannot be processed is hidden, and `MaskedJSON
 """
 
 import re
-from collections.abc import Iterator, Sequence, Set
+from collections.abc import Callable, Iterator, Sequence, Set
 from copy import copy
 from dataclasses import dataclass, replace
 from functools import cache
@@ -46,9 +46,9 @@ from deadletters.common.failures.reasons import SourceReason
 from deadletters.contents.payloads.decoders import describe_decoders
 from deadletters.contents.payloads.masked import MAX_PAYLOAD_BYTES, MAX_SEARCHED_BYTES, mask_payload
 from deadletters.models import DeadLetter, DeadLetterPayload
-from queues.masking.documents import MaskedJSON, mask_json
+from queues.masking.documents import Masked, MaskedJSON, mask_json
 from queues.masking.quoted import UNKNOWN_SECRETS, Secrets, iter_texts
-from queues.masking.text import Budget, get_rules_version, mask_and_truncate
+from queues.masking.text import MASK, Budget, get_rules_version, mask_and_truncate
 
 VERSION = 7
 """Increase this after changing the output of this module or `letters.search_index`, to rebuild the search index."""
@@ -77,6 +77,8 @@ _LETTER_ERRORS = (
 )
 """The database errors that one letter's contents can cause. They must not keep other letters from being read."""
 _ERROR_HEADER = re.compile("error|exception|fault|fail|reason|stack|traceback", re.IGNORECASE)
+_STREAM_KEY = re.compile(r"stream|key|MessageGroupId|.*partitionkey")
+"""Matches the members of the metadata that name a stream: in the built-in queues, Kafka, SQS and CloudEvents."""
 
 CONTENT_COLUMNS = ("envelope", "envelope_raw", "metadata", "failure_detail", "source_row")
 LETTER_PAYLOAD = Coalesce(KeyTransform("event_data", "envelope"), "envelope", output_field=JSONField())
@@ -194,13 +196,20 @@ class MaskedLetter:
     def metadata(self) -> MaskedJSON:
         """The masked headers and properties.
 
-        A consumer may have recorded its error in a header, so the payload's secrets are also hidden in such headers.
+        The payload's secrets are also hidden in the stream's name, and in headers in which a consumer may have recorded
+        its error.
         """
+        metadata = self._metadata
+        if self._is_shown:  # The secrets are loaded only if there is a name.
+            metadata = hide_in_stream_names(metadata, lambda name: self.secrets.hide_in_name(name))
         if not self._error_headers:
-            return self._metadata
+            return metadata
         hidden = {name: self.secrets.hide_in_json(value) for name, value in self._error_headers.items()}
-        metadata = self._metadata.value
-        return replace(self._metadata, value=metadata | {"headers": metadata["headers"] | hidden})
+        return replace(metadata, value=metadata.value | {"headers": metadata.value["headers"] | hidden})
+
+    def list_stream_names(self) -> list[str]:
+        """Return the texts to which `metadata` applies `Secrets.hide_in_name`."""
+        return [members[key] for members, key in _find_stream_names(self._metadata.value)]
 
     @cached_property
     def _error_headers(self) -> dict[str, Any]:
@@ -418,6 +427,33 @@ def mask_detail(text: str | None, secrets: Secrets) -> MaskedJSON:
         # These keys are ours. They must stay, even if a large payload has the same words.
         return replace(detail, value={key: secrets.hide_in_json(part) for key, part in detail.value.items()})
     return replace(detail, value=secrets.hide_in_json(detail.value))
+
+
+def hide_in_stream_names(metadata: MaskedJSON, hide: Callable[[str], str]) -> MaskedJSON:
+    """Return a copy of masked metadata with `hide` applied to the name of the message's stream."""
+    if not isinstance(metadata.value, dict):
+        return metadata
+    value = {key: copy(part) if isinstance(part, dict) else part for key, part in metadata.value.items()}
+    for members, key in _find_stream_names(value):
+        name = members[key]
+        if (hidden := hide(name)) != name:
+            members[key] = Masked(hidden, getattr(name, "original", name))
+            if members.get(f"{key}_number") is not None:  # The Kafka connector also gives a short key as an integer.
+                members[f"{key}_number"] = MASK
+    return replace(metadata, value=value)
+
+
+def _find_stream_names(metadata: object) -> list[tuple[dict[str, Any], str]]:
+    """Return the object and the key of each name of a stream in the metadata, its headers and its properties."""
+    if not isinstance(metadata, dict):
+        return []
+    objects = [part for part in (metadata, metadata.get("headers"), metadata.get("properties")) if type(part) is dict]
+    return [
+        (members, key)
+        for members in objects
+        for key, value in members.items()
+        if isinstance(value, str) and _STREAM_KEY.fullmatch(key)
+    ]
 
 
 def mask_field(text: str | None, budget: Budget | None = None) -> str | None:

@@ -34,6 +34,8 @@ MAX_ATTEMPTS = 200
 """How many attempts of a large letter have their errors indexed."""
 ERROR_START = Left("error_text", MAX_ERROR_LENGTH)
 """The expression with which to select an error for this module. A shorter prefix would not match the indexed hash."""
+_NAME_PREFIX = "\0"
+"""Keeps the hash of a stream's name apart from that of an equal error. A stored error has no NUL."""
 
 Error = tuple[UUID, str]
 """The ID of a letter or message, and one of its errors as it is stored."""
@@ -67,6 +69,9 @@ class _IndexedSecrets(Secrets):
             return self._errors[key] or text
         return self._read_secrets().hide(text)
 
+    def hide_in_name(self, name: str) -> str:
+        return self._errors.get(_hash(_NAME_PREFIX + name)) or self._read_secrets().hide_in_name(name)
+
 
 def index_errors(letter: DeadLetter, view: MaskedLetter) -> dict[str, str | None]:
     """Return the value for `LetterSearchEntry.errors`: the letter's errors with their secrets hidden.
@@ -84,6 +89,8 @@ def index_errors(letter: DeadLetter, view: MaskedLetter) -> dict[str, str | None
     if view.is_too_large:
         errors.update(_list_page_errors(letter, view))
     hidden = {error: letter_secrets.hide(error) for error in errors if error}
+    if view.is_too_large:
+        hidden |= {_NAME_PREFIX + name: letter_secrets.hide_in_name(name) for name in view.list_stream_names()}
     return {_hash(error): None if text == error else text for error, text in hidden.items()}
 
 

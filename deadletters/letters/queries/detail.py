@@ -13,7 +13,7 @@ from typing import Any, cast
 from uuid import UUID
 
 from django.contrib.postgres.fields import ArrayField
-from django.db.models import F, Func, OuterRef, Q, QuerySet, Subquery, TextField
+from django.db.models import Exists, F, Func, OuterRef, Q, QuerySet, Subquery, TextField
 from django.db.models.fields.json import KT
 from django.db.models.functions import Left
 
@@ -25,11 +25,13 @@ from deadletters.connectors.celery import task_queues
 from deadletters.contents.payloads.letters import (
     CONTENT_COLUMNS,
     SMALL_BYTES,
+    get_view_version,
     mask_letter,
     select_stored_size,
     with_contents,
 )
 from deadletters.contents.payloads.page_errors import PageLetter, hide_in_letter_error
+from deadletters.contents.payloads.secrets import PAGE_SECONDS, load_letter_secrets
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.calls import CallChoice, describe_choices
 from deadletters.letters.queries.versions import get_versions
@@ -38,6 +40,7 @@ from deadletters.models import (
     DeadLetterPayload,
     DeadLetterSubject,
     FailureGroup,
+    LetterSearchEntry,
     Note,
     Occurrence,
     OperatorAction,
@@ -48,7 +51,8 @@ from deadletters.models import (
 from deadletters.subjects.holds import LACKS_SUBJECTS
 from queues.core.messages import as_uuid, stream_uuid
 from queues.core.sources import ALL_STREAMS, INBOX, OUTBOX, PERSPECTIVES
-from queues.masking.quoted import Secrets
+from queues.masking.quoted import UNKNOWN_SECRETS, Secrets
+from queues.masking.text import MASK
 from queues.models import StoredEvent
 
 MAX_OCCURRENCES = 50
@@ -212,26 +216,38 @@ def list_other_letters(letter: DeadLetter, limit: int = 5) -> list[DeadLetter]:
     return list(others.only("message_type").order_by("-pk")[:limit])
 
 
-def get_stream_name(letter: DeadLetter) -> str | None:
-    """Return the unmasked name that the sender gave to a letter's stream, or None if there is none.
+def get_stream_name(letter: DeadLetter, secrets: Secrets | None = None) -> str | None:
+    """Return the name that the sender gave to a letter's stream, with `secrets` hidden, or None if there is none.
 
     The letter must be annotated with `stream_name` from its metadata, as in `get_letter`. A stream's ID is a hash of
     its name, so a name is ignored unless it hashes to `own_stream_id`, the stream to which the message was sent.
+    `secrets` defaults to those of the letter's contents. The caller must still apply ordinary masking.
     """
     name = getattr(letter, "stream_name", None)
-    if not name or as_uuid(name):  # A UUID is an ID, not a name.
+    if not name or as_uuid(name) or stream_uuid(name) != letter.own_stream_id:  # A UUID is an ID, not a name.
         return None
-    return name if stream_uuid(name) == letter.own_stream_id else None
+    return (secrets or mask_letter(letter).secrets).hide_in_name(name)
 
 
 def get_stream_names(letter_ids: Iterable[UUID]) -> dict[UUID | None, str | None]:
-    """Return the unmasked names of some letters' streams, by stream ID. See `get_stream_name`."""
+    """Return the names of some letters' streams, by stream ID. See `get_stream_name`.
+
+    A letter that is too large to read for a list gives no name, so pages show the stream's ID instead.
+    """
     letters = DeadLetter.objects.filter(pk__in=list(letter_ids)).exclude(stream_id=ALL_STREAMS).only("stream_id")
-    # `metadata` holds the headers as well as the stream's name. Skip large values, for which pages show the stream's ID
-    # instead.
     letters = letters.alias(size=select_stored_size("metadata")).filter(size__lte=SMALL_BYTES)
-    named_letters = letters.annotate(stream_name=KT("metadata__stream"))
-    return {letter.stream_id: get_stream_name(letter) for letter in named_letters}
+    entries = LetterSearchEntry.objects.filter(pk=OuterRef("pk"), rules_version=get_view_version(), has_secrets=False)
+    rows = letters.annotate(stream_name=KT("metadata__stream"), has_no_secrets=Exists(entries))
+    named_letters = [letter for letter in rows if letter.stream_name]
+    unread_ids = [letter.pk for letter in named_letters if not letter.has_no_secrets]
+    loaded = load_letter_secrets(unread_ids, PAGE_SECONDS, skip_large=True)
+    names: dict[UUID | None, str | None] = {}
+    for letter in named_letters:
+        secrets = loaded.get(letter.pk, Secrets())
+        # Only some letters of a stream may have the masked value, so a masked name is not replaced.
+        if secrets is not UNKNOWN_SECRETS and MASK not in (names.get(letter.stream_id) or ""):
+            names[letter.stream_id] = get_stream_name(letter, secrets)
+    return names
 
 
 def get_last_actor(letter: DeadLetter) -> str:

@@ -7,7 +7,14 @@ from uuid import UUID
 
 from django.db.models import F
 
-from deadletters.contents.payloads.letters import PARAMETERS, mask_column, mask_detail, select_json, select_payload
+from deadletters.contents.payloads.letters import (
+    PARAMETERS,
+    hide_in_stream_names,
+    mask_column,
+    mask_detail,
+    select_json,
+    select_payload,
+)
 from deadletters.contents.payloads.masked import mask_payload
 from deadletters.contents.payloads.secrets import load_message_secrets
 from deadletters.live_queues.queries.messages import QueuedMessage, add_contents, build_messages, with_state
@@ -61,15 +68,16 @@ def get_message(source: str, message_id: UUID) -> MessageDetail:
         "metadata": metadata,
         "parameters": parameters,
     }
-    # The message's secrets are needed only to hide them in its error, so load them only if there is an error.
-    secrets = load_message_secrets(source, [message_id] if row.full_error or row.detail_start else [])[message_id]
+    # The message's secrets are needed only to hide them in its error and in the name of its stream.
+    needs_secrets = row.full_error or row.detail_start or row.stream_id
+    secrets = load_message_secrets(source, [message_id] if needs_secrets else [])[message_id]
     return MessageDetail(
         message=message,
         error=secrets.hide(row.full_error),
         failure_detail=mask_detail(row.detail_start, secrets),
         message_type=message_type,
         payload=None if payload is None else mask_payload(payload, **context),
-        metadata=mask_column(metadata),
+        metadata=hide_in_stream_names(mask_column(metadata), secrets.hide_in_name),
         body_bytes=size,
         now=now,
     )

@@ -48,6 +48,7 @@ from queues.core.registry import Handler, registry
 from queues.core.sources import ALL_STREAMS, PERSPECTIVES, STOPPED_UNTIL
 from queues.db import fetch_all
 from queues.maintenance import stats
+from queues.masking.quoted import UNKNOWN_SECRETS
 from queues.masking.text import MASK, mask_and_truncate
 from queues.models import (
     CircuitState,
@@ -410,18 +411,30 @@ def add_contents(source: str, messages: Sequence[QueuedMessage]) -> list[QueuedM
     subjects = defaultdict(list)
     for row in fetch_all(sql, [[message.id for message in messages], MAX_SUBJECTS, MAX_SUBJECT_LENGTH]):
         subjects[row.message_id].append((row.type, row.id))
-    for message_id, secrets in load_message_secrets(source, list(subjects)).items():
-        subjects[message_id] = [(name, MASK if secrets.are_in(pk) else pk) for name, pk in subjects[message_id]]
+    stream_names = _read_stream_names(source, messages)
+    secrets = load_message_secrets(source, subjects.keys() | stream_names.keys())
+    for message_id, pairs in subjects.items():
+        subjects[message_id] = [(name, MASK if secrets[message_id].are_in(pk) else pk) for name, pk in pairs]
+    # Only some messages of a stream may have the masked value, so a masked name is not replaced.
+    shown_names: dict[str | None, str] = {}
+    for message_id, name in stream_names.items():
+        if secrets[message_id] is not UNKNOWN_SECRETS and shown_names.get(name, name) == name:
+            shown_names[name] = secrets[message_id].hide_in_name(name)
+    return [
+        replace(message, subjects=subjects[message.id], stream_name=shown_names.get(stream_names.get(message.id), ""))
+        for message in messages
+    ]
+
+
+def _read_stream_names(source: str, messages: Sequence[QueuedMessage]) -> dict[UUID, str]:
+    """Return the names of the messages' streams by message ID. They may quote a secret from the payload."""
     body_ids = {message.body_id for message in messages}
-    stream_names = {}
+    names = {}
     for body_id, metadata in read_metadata(source, body_ids - find_large_bodies(source, body_ids)):
         stream = metadata.get("stream")
         if stream and isinstance(stream.value, str):
-            stream_names[body_id] = stream.value
-    return [
-        replace(message, subjects=subjects[message.id], stream_name=stream_names.get(message.body_id, ""))
-        for message in messages
-    ]
+            names[body_id] = stream.value
+    return {message.id: names[message.body_id] for message in messages if message.body_id in names}
 
 
 def get_handler(source: str, name: str) -> Handler | None:
