@@ -64,7 +64,8 @@ _CLASSES: Mapping[FailureReason | None, str] = {
         deadletters.NotReady queues.DestinationTimeout builtins.ConnectionRefusedError socket.gaierror socket.herror
         ssl.SSLCertVerificationError smtplib.SMTPConnectError
         psycopg.ConnectionTimeout psycopg_pool.PoolTimeout psycopg_pool.TooManyRequests kombu.LimitExceeded
-        redis.BusyLoadingError redis.MaxConnectionsError valkey.BusyLoadingError valkey.MaxConnectionsError
+        redis.BusyLoadingError redis.MaxConnectionsError
+        pymongo.ServerSelectionTimeoutError pymongo.WaitQueueTimeoutError paramiko.NoValidConnectionsError
         httpx.ConnectError httpx.ConnectTimeout httpx.PoolTimeout
         httpcore.ConnectError httpcore.ConnectTimeout httpcore.PoolTimeout requests.ConnectTimeout
         urllib3.ConnectTimeoutError urllib3.NewConnectionError urllib3.EmptyPoolError
@@ -77,7 +78,7 @@ _CLASSES: Mapping[FailureReason | None, str] = {
         asyncpg.InterfaceError asyncpg.PostgresConnectionError
         kombu.OperationalError amqp.ConnectionError amqp.ChannelError amqp.MessageNacked
         redis.ConnectionError redis.TimeoutError redis.ReadOnlyError redis.ClusterDownError redis.TryAgainError
-        valkey.ConnectionError valkey.TimeoutError valkey.ReadOnlyError valkey.ClusterDownError valkey.TryAgainError
+        pymongo.ConnectionFailure pika.AMQPConnectionError azure.ServiceRequestError azure.ServiceResponseError
         httpx.ReadError httpx.WriteError
         httpx.TransportError httpcore.NetworkError httpcore.ProtocolError httpcore.ProxyError httpcore.TimeoutException
         requests.ConnectionError requests.Timeout requests.ChunkedEncodingError
@@ -85,7 +86,7 @@ _CLASSES: Mapping[FailureReason | None, str] = {
         aiohttp.ClientConnectionError aiohttp.ClientPayloadError
     """,
     FailureReason.MESSAGE_BODY_TOO_LARGE: "deadletters.MessageTooLarge",
-    FailureReason.THROTTLED: "redis.OutOfMemoryError valkey.OutOfMemoryError rest_framework.Throttled",
+    FailureReason.THROTTLED: "redis.OutOfMemoryError rest_framework.Throttled",
     FailureReason.VALIDATION_ERROR: """
         django.ValidationError rest_framework.ValidationError pydantic.ValidationError pydantic_core.ValidationError
         jsonschema.ValidationError fastjsonschema.JsonSchemaValueException marshmallow.ValidationError
@@ -102,15 +103,18 @@ _CLASSES: Mapping[FailureReason | None, str] = {
 }
 """The exception classes for each reason, as "package.Name". Submodules are omitted because they change over time."""
 
+_FORKS = frozendict(httpx2="httpx", httpcore2="httpcore", niquests="requests", urllib3_future="urllib3", valkey="redis")
+"""Maps each fork to the package whose classes and functions it has kept, and under whose name they are listed."""
+
 _WRAPPERS = """
     urllib.URLError requests.ConnectionError urllib3.MaxRetryError urllib3.ProxyError urllib3.SSLError
-    kombu.OperationalError redis.ConnectionError redis.TimeoutError valkey.ConnectionError valkey.TimeoutError
+    kombu.OperationalError redis.ConnectionError redis.TimeoutError
 """.split()  # noqa: SIM905
 """Exception classes that can be raised before or after a request is sent. Only the error that they wrap tells which."""
 
 _CONNECTING = """
     socket.create_connection ssl.do_handshake smtplib.connect psycopg.connect psycopg2.connect asyncpg.connect
-    amqp.connect redis._connect valkey._connect
+    amqp.connect redis._connect
 """.split()  # noqa: SIM905
 """Functions, as "package.name", that only open a connection. If one of them fails, no request was sent."""
 
@@ -164,7 +168,7 @@ def is_network_error(class_name: str, code: str) -> bool:
         cls = getattr(builtins, class_name, None)
         return isinstance(cls, type) and issubclass(cls, ConnectionError | TimeoutError)
     name = rest.rpartition(".")[2]
-    reason = _BY_CLASS.get(f"{package}.{name}")
+    reason = _BY_CLASS.get(f"{_get_package(package)}.{name}")
     is_listed = reason in (FailureReason.TRANSPORT_NOT_READY, FailureReason.TRANSPORT_EXCEPTION)
     return is_listed or bool(_NETWORK_SUBCLASS.search(name))
 
@@ -233,6 +237,15 @@ def by_status(exc: BaseException) -> Classification | None:
     return _retryable(_BY_STATUS.get(status, default))
 
 
+def by_grpc_status(exc: BaseException) -> Classification | None:
+    """Classify the two statuses of gRPC that mean an outage. With either, the server may have got the request."""
+    if not any(_get_short_name(cls) == "grpc.RpcError" for cls in type(exc).__mro__):
+        return None
+    get_code = safe_getattr(exc, "code")
+    is_outage = callable(get_code) and safe_getattr(get_code(), "name") in ("UNAVAILABLE", "DEADLINE_EXCEEDED")
+    return _retryable(FailureReason.TRANSPORT_EXCEPTION) if is_outage else None
+
+
 def _retryable(reason: FailureReason | None) -> Classification | None:
     return None if reason is None else Classification(permanent=False, reason=reason)
 
@@ -241,8 +254,7 @@ def _get_functions(exc: BaseException) -> set[str]:
     """Return the functions in an exception's traceback, as "package.name"."""
     functions: set[str] = set()
     for frame, _ in walk_tb(safe_getattr(exc, "__traceback__")):
-        module = str(frame.f_globals.get("__name__"))
-        package = module.partition(".")[0]
+        package = _get_package(str(frame.f_globals.get("__name__")))
         functions.add(f"{package}.{frame.f_code.co_name}")
     return functions
 
@@ -250,8 +262,12 @@ def _get_functions(exc: BaseException) -> set[str]:
 def _get_short_name(cls: type) -> str:
     """Return a class name without submodules, such as "requests.Timeout" for `requests.exceptions.Timeout`."""
     module, _, name = qualified_name(cls).rpartition(".")
+    return f"{_get_package(module)}.{name}"
+
+
+def _get_package(module: str) -> str:
     package = module.partition(".")[0].lstrip("_")  # For example, `csv.Error` is defined in the C module `_csv`.
-    return f"{package}.{name}"
+    return _FORKS.get(package, package)
 
 
 # The class is checked before the status, so that a parse error with status 400 counts as a serialization error.
@@ -262,4 +278,5 @@ DEFAULT_CLASSIFIERS: tuple[Classifier, ...] = (
     by_class,
     by_connection,
     by_status,
+    by_grpc_status,
 )

@@ -188,12 +188,41 @@ def test_django_errors_without_cause(kind: type[Exception], reason: FailureReaso
         (fake_class("requests.exceptions", "RequestException", base=OSError)(), UNKNOWN),
         (fake_class("urllib3.exceptions", "HTTPError", "MaxRetryError")(), TRANSPORT),
         (fake_class("aiohttp.client_exceptions", "ClientConnectionError", "ServerDisconnectedError")(), TRANSPORT),
+        (fake_class("httpx2", "TransportError", "ConnectError")(), NOT_READY),
+        (fake_class("httpx2", "TransportError", "ReadTimeout")(), TRANSPORT),
+        (fake_class("httpx2", "InvalidURL")(), UNKNOWN),
+        (fake_class("httpcore2", "NetworkError", "ConnectError")(), NOT_READY),
+        (fake_class("niquests.exceptions", "Timeout", "ReadTimeout", base=OSError)(), TRANSPORT),
+        (fake_class("pymongo.errors", "ConnectionFailure", "ServerSelectionTimeoutError")(), NOT_READY),
+        (fake_class("pymongo.errors", "ConnectionFailure", "NetworkTimeout")(), TRANSPORT),
+        (fake_class("pymongo.errors", "OperationFailure", "DuplicateKeyError")(), UNKNOWN),
+        (fake_class("pika.exceptions", "AMQPConnectionError", "StreamLostError")(), TRANSPORT),
+        (fake_class("azure.core.exceptions", "AzureError", "ServiceRequestError")(), TRANSPORT),
+        (fake_class("paramiko.ssh_exception", "NoValidConnectionsError", base=OSError)(), NOT_READY),
         (fake_class("shop.errors", "TransportError")(), UNKNOWN),
         (fake_class("shop.errors", "ConnectionError")(), UNKNOWN),
     ],
     ids=lambda value: f"{type(value).__module__}.{type(value).__name__}",
 )
 def test_network_and_broker_errors(exc: Exception, reason: FailureReason) -> None:
+    assert get_reason(exc) is reason
+
+
+@pytest.mark.parametrize(("name", "reason"), [("ConnectError", NOT_READY), ("ReadTimeout", TRANSPORT)])
+def test_sdk_error_is_classified_by_the_httpx2_error_that_it_wraps(name: str, reason: FailureReason) -> None:
+    exc = fake_class("openai", "APIConnectionError")()
+    exc.__cause__ = fake_class("httpx2", "TransportError", name)()
+
+    assert get_reason(exc) is reason
+
+
+@pytest.mark.parametrize(
+    ("status", "reason"), [("UNAVAILABLE", TRANSPORT), ("DEADLINE_EXCEEDED", TRANSPORT), ("NOT_FOUND", UNKNOWN)]
+)
+def test_grpc_error_is_classified_by_its_status(status: str, reason: FailureReason) -> None:
+    exc = fake_class("grpc", "RpcError", "_InactiveRpcError")()
+    exc.code = lambda: SimpleNamespace(name=status)
+
     assert get_reason(exc) is reason
 
 
