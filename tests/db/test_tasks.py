@@ -15,6 +15,7 @@ from django_celery_beat.schedulers import ModelEntry
 
 from deadletters import periodic_work
 from deadletters.base.wakeups import wake_scheduler
+from deadletters.contents.errors import fingerprints
 from deadletters.models import (
     ConnectorState,
     DeadLetter,
@@ -61,7 +62,7 @@ def test_periodic_tasks_upgrade_fingerprints_and_delete_old_trends():
     periodic_work.cleanup()
 
     letter.refresh_from_db()
-    assert letter.error_fingerprint_version == 4
+    assert letter.error_fingerprint_version == fingerprints.VERSION
     assert not GroupHour.objects.filter(hour__lt=timezone.now() - timedelta(days=90)).exists()
 
 

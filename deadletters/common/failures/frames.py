@@ -20,8 +20,13 @@ _LIBRARY_PATH = re.compile(
     r"/(?:site|dist)-packages/|/lib(?:64)?/python\d[\d.]*t?/|/Python\d+/Lib/|^/var/runtime/|^<"
     r"|(?:^|/)queues/(?:core|drainer|perspectives|store|task_backend|transports)(?:/|\.py)"
     r"|(?:^|/)deadletters/(?:client|common)/"
+    r"|^(?!/|\w:).*\.(?:pyx|pxi|pxd)$|^stringsource$|Modules/[\w/]{1,100}\.c$|^(?:src/gevent|lib/sqlalchemy|pydantic)/"
 )
-"""Matches the files of installed packages, the standard library and Deadletters, and names such as "<string>"."""
+"""Matches the files of installed packages, the standard library and Deadletters, and names such as "<string>".
+
+The last line is for compiled libraries. Their frames have the relative path that the source file had during the build,
+such as "src/lxml/etree.pyx". gevent, SQLAlchemy and Pydantic 1 also compile ".py" files.
+"""
 _PACKAGE_PATH = re.compile(r".*/(?:site|dist)-packages/(?P<name>[^/]+)/?")
 """Matches a path up to its installed package, as in "/venv/lib/python3.12/site-packages/shop/"."""
 _RUNNER_PATH = re.compile(r"/celery/app/trace\.py|/queues/(?:drainer/|core/calling|task_backend)")

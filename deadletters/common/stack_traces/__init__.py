@@ -16,7 +16,7 @@ from functools import lru_cache
 from deadletters.common.failures.chain import RETRY_WRAPPER
 from deadletters.common.stack_traces import dotnet, go, java, node, python, ruby
 from deadletters.common.stack_traces.base import ParsedException
-from deadletters.common.text import escape_controls
+from deadletters.common.text import escape_controls, remove_colours
 
 __all__ = ["ParsedException", "clean_error_text", "find_headline", "has_stored_error", "parse_error_text"]
 
@@ -32,7 +32,8 @@ _STORED_ERROR = re.compile(r"(?:\n| — )last error: (?=\S)")
 
 
 def clean_error_text(text: str) -> str:
-    """Truncate and escape an error text for the other functions of this module."""
+    """Remove an error text's colours, and truncate and escape it, for the other functions of this module."""
+    text = remove_colours(text)
     if len(text) > MAX_TEXT_LENGTH:
         half = MAX_TEXT_LENGTH // 2
         text = f"{text[:half]}\n… (truncated, {len(text):,} characters) …\n{text[-half:]}"

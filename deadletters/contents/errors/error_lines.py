@@ -13,6 +13,7 @@ from deadletters.common.stack_traces import (
     parse_error_text,
     python,
 )
+from deadletters.common.text import remove_colours
 from queues.masking.text import mask_text
 
 MAX_LINE_LENGTH = 300
@@ -33,6 +34,7 @@ def mask_error_line(error: str, limit: int = 4_000) -> str:
         limit: How much of the line to mask and return. Pass far more than will be shown, because a truncated secret
             may not be recognised.
     """
+    error = _remove_trace_colours(error)
     text = error.lstrip(" \t\r\n")
     if _starts_with_headline(text):
         return _mask_first_line(text, limit)
@@ -46,6 +48,7 @@ def mask_error_line(error: str, limit: int = 4_000) -> str:
 
 def mask_other_error_lines(error: str, limit: int) -> list[str]:
     """Return further masked lines of an error for the search index, such as the lines of its causes."""
+    error = _remove_trace_colours(error)
     text = error.lstrip(" \t\r\n")
     # The first line is already indexed, and the text has no causes to add.
     if _starts_with_headline(text) and "\nCaused by:\n" not in text:
@@ -57,6 +60,13 @@ def mask_other_error_lines(error: str, limit: int) -> list[str]:
     if not python.HEADER.search(text.partition("\n")[0]):
         starts.append(text)
     return [_mask_first_line(start, limit) for start in starts]
+
+
+def _remove_trace_colours(error: str) -> str:
+    """Return a stack trace without its colours. A text that starts with its headline is returned unchanged."""
+    if remove_colours(error) == error or _starts_with_headline(error.lstrip(" \t\r\n")):
+        return error
+    return remove_colours(mask_text(error))  # Mask first, because a colour may be all that separates two words.
 
 
 def _starts_with_headline(text: str) -> bool:

@@ -5,7 +5,7 @@ letters written by other languages. A letter's fingerprint has one of these vers
 
 - 1: A provisional value from the SQL function `deadletters_error_fingerprint`. A periodic job later recomputes it.
 - 2: A hash of the cause and reason, which SQL computes for letters without an error text.
-- 4: The rules in this package.
+- 5: The rules in this package.
 
 After a change to these rules, increase `VERSION`, add its previous value to `RETIRED_VERSIONS` in `models.letters`, and
 run `makemigrations`, which rebuilds the index of outdated letters. `groups.refingerprint` then regroups every letter.
@@ -33,7 +33,7 @@ from queues.masking.text import mask_text
 
 SQL_VERSION = 1
 CAUSE_VERSION = 2
-VERSION = 4
+VERSION = 5
 VERSIONS_IN_USE = (SQL_VERSION, CAUSE_VERSION, VERSION)
 
 CUSTOM_KEY = "error_fingerprint"
@@ -72,7 +72,7 @@ class Fingerprint:
     Attributes:
         value: 16 hexadecimal characters.
         site: A coarser hash, which stays the same when the failing line is edited. Unlike `value`, it ignores that
-            line's source code and the field that a validation error names.
+            line's source code, and the field or constraint that the error names.
         version: The version of the rules that computed `value`.
         title: The exception type and error code, or else the pattern. Never empty.
         default_pattern: Stands in for the pattern if the failure has no error text, as in "no reason recorded".

@@ -19,11 +19,13 @@ from operator import itemgetter
 
 from deadletters.common.failures.frames import find_application_path, is_application_file
 from deadletters.common.stack_traces import java
+from deadletters.common.text import remove_colours
 
 # The "  | " or "  + " that Python prints before each line of an exception group.
 _GROUP_MARGIN = re.compile(r"^ *(?:[|+] ?)+")
 # Python's `File "/app/shop.py", line 12, in charge`.
 _FRAME = re.compile(r'\s*File "(?P<file>[^"]+)", line (?P<line>\d+)(?:, in (?P<function>.+))?')
+_COLOURED_FRAME = re.compile(r"File (?:\x1b|\\x1b)\[")
 # Node's "at f (/a.js:1:2)", .NET's "at F() in /a.cs:line 1", Ruby's "from /a.rb:1:in" and Go's "/a.go:1".
 _OTHER_FRAME = re.compile(
     r"\s*(?:at (?:.*\) in |.*\(|async )?|from )?(?:file://)?(?P<file>(?:[A-Za-z]:)?[^\s():]+):(?:line )?(?P<line>\d+)"
@@ -107,11 +109,14 @@ def split_traceback(text: str, in_app_paths: Sequence[str] = ()) -> list[Chained
     """Split an error text into its chained exceptions, outermost first.
 
     Every non-blank line is preserved. Only Java's "Caused by: " prefix is removed, because `relation` records it.
+    A traceback that Python has printed in a terminal loses its colour codes.
 
     Args:
         text: The error text.
         in_app_paths: Path prefixes that count as application code even inside a library directory.
     """
+    if _COLOURED_FRAME.search(text):
+        text = remove_colours(text)
     lines = text.split("\n")
     start = next((index for index, line in enumerate(lines) if _HEADER.match(_GROUP_MARGIN.sub("", line))), len(lines))
     if start == len(lines) and any(map(java.FRAME.match, lines)):

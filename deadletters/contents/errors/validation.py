@@ -12,6 +12,7 @@ from collections.abc import Callable
 
 from deadletters.common.stack_traces import ParsedException
 from deadletters.contents.errors.codes import MAX_SEARCHED_LENGTH
+from deadletters.contents.errors.constraints import find_constraint
 from deadletters.contents.errors.statements import mask_source
 
 _VALIDATION_TYPE = re.compile(r"(?:Validation(?:Error|Exception)|Invalid|\ATypeError)\Z")
@@ -44,10 +45,11 @@ _UNDECLARED = re.compile("extra (?:inputs|fields|keys)|unknown field|unexpected 
 def find_invalid_field(exception: ParsedException, hide: Callable[[str], str]) -> str:
     """Return the masked name of the invalid field, such as "age" or "address.country", or "" if there is none.
 
+    For a database's error, this is the violated constraint or the column.
     `hide` removes the payload's secrets from a text.
     """
     if not _VALIDATION_TYPE.search(exception.type):
-        return ""
+        return find_constraint(exception.message)
     text = "\n".join([exception.message, *exception.details])[:MAX_SEARCHED_LENGTH]
     # Use the first rule that matches.
     match = next(filter(None, (rule.search(text) for rule in _RULES)), None)

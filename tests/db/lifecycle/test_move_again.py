@@ -10,6 +10,7 @@ from django.db import IntegrityError, connection, transaction
 from django.db.models.functions import Now
 
 from deadletters.common.failures.failure import Failure
+from deadletters.contents.errors import fingerprints
 from deadletters.groups.refingerprint import update_groups
 from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter, DeadLetterSubject, Occurrence, RecoveryPolicy, SubjectRule
@@ -86,7 +87,7 @@ def test_fingerprints_are_compared_at_the_same_version():
 
     move_with_store(source_id, Failure(message="Boom: order 18"))
 
-    assert own(DeadLetter).get().error_fingerprint_version == 4
+    assert own(DeadLetter).get().error_fingerprint_version == fingerprints.VERSION
     assert own(Occurrence).get(number=1).outcome == "failed_again"
 
 

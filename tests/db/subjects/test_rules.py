@@ -8,6 +8,7 @@ from django.db.models import F
 
 from deadletters import checks, periodic_work
 from deadletters.connectors.importing.storage import store_messages
+from deadletters.contents.errors import fingerprints
 from deadletters.contents.payloads.letters import mask_letter, with_contents
 from deadletters.groups import rollup
 from deadletters.letters import services
@@ -385,7 +386,9 @@ def test_group_hold_on_an_earlier_failure_outlasts_refingerprinting():
     letter, _other = move_with_sql(), move_with_sql()
     rollup.roll_up()
     hold(group_id=get_letter_group(letter).pk)
-    DeadLetter.objects.filter(pk=letter.pk).update(error_fingerprint="a" * 16, error_fingerprint_version=4)
+    DeadLetter.objects.filter(pk=letter.pk).update(
+        error_fingerprint="a" * 16, error_fingerprint_version=fingerprints.VERSION
+    )
 
     periodic_work.roll_up_counts()
 
