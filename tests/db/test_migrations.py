@@ -8,7 +8,6 @@ import pytest
 from django.core.management import call_command
 from django.utils import timezone
 
-from deadletters.contents.errors import fingerprints
 from deadletters.contrib.alerts.models import AlertRule
 from deadletters.contrib.alerts.services import check_rules
 from deadletters.erasure.services import erase_subject
@@ -21,6 +20,7 @@ from deadletters.lifecycle.transitions import apply_event
 from deadletters.models import DeadLetter, Disposition, FailureGroup, HoldReason, LegalHold, RecoveryStatus, RunState
 from deadletters.subjects.erased import find_erased_letters
 from queues.db import execute, fetch_all
+from tests.db.groups.test_changed_rules import previous_version
 from tests.support.factories import create_letter, create_run, create_user
 from tests.support.failing_lines import format_error
 from tests.support.grouping import get_letter_group
@@ -99,11 +99,9 @@ def test_groups_erasures_and_permissions_outlast_the_upgrade():
 
 def test_unfinished_regrouping_continues_and_keeps_holds_and_merges(operator):
     worker = RemoteWorker()
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(fingerprints, "find_invalid_field", lambda *_: "")
+    with previous_version(4):
         split = [fail(worker, MISSING.format(field)) for field in ("country", "age")]
         unchanged, other = fail(worker, "KeyError: 'x'"), fail(worker, "OSError: x")
-        refingerprint.update_groups()
     held, merged, target = map(get_letter_group, (split[0], unchanged, other))
     change_group(group_id=held.pk, user=operator, changes={"operator_disposition": Disposition.HOLD_INDEFINITELY.value})
     LegalHold.objects.create(group_id=held.pk, reason="Audit", placed_by="ann")

@@ -71,11 +71,11 @@ def place_legal_hold(letter):
 
 
 @contextmanager
-def previous_version():
+def previous_version(version=fingerprints.VERSION - 1):
     """Use the previous `VERSION`, with other rules, and group the letters that the block has created."""
     with pytest.MonkeyPatch.context() as patch:
         for module in (fingerprints, inheritance, refingerprint):
-            patch.setattr(module, "VERSION", module.VERSION - 1)
+            patch.setattr(module, "VERSION", version)
         patch.setattr(refingerprint, "HAS_OUTDATED_FINGERPRINT", Q(pk=None))
         patch.setattr(refingerprint, "fetch_value", lambda _sql: False)  # No regrouping is in progress.
         patch.setattr(refingerprint, "RETIRED_VERSIONS", ())

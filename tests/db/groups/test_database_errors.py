@@ -88,5 +88,5 @@ def test_split_group_keeps_its_note_hold_and_url(insert, operator, admin_client)
 
     assert list(FailureGroup.objects.values_list("ticket", flat=True)) == ["https://tickets.example/7"] * 2
     assert get_decisions([*old, *new]) == {"held"}
-    assert Note.objects.filter(group=group).exists()
+    assert {note.group_id for note in Note.objects.all()} == {get_letter_group(letter).pk for letter in old}
     assert "Ask billing first" in admin_client.get(group.get_absolute_url()).text
