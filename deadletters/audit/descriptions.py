@@ -83,6 +83,10 @@ ACTIONS = {
         gettext_lazy("Restored version %(restored)s of the payload of %(target)s"),
     ),
     "purge": (gettext_lazy("Purge"), gettext_lazy("Purged %(target)s")),
+    "erase_hold": (
+        gettext_lazy("Hold after an erasure"),
+        gettext_lazy("Held %(target)s, which an erased subject shares with another subject"),
+    ),
     "erase_start": (gettext_lazy("Start erasure"), gettext_lazy("Began to erase a subject of type %(subject_type)s")),
     "erase_finish": (
         gettext_lazy("Finish erasure"),

@@ -48,6 +48,7 @@ from queues.models import DeliveryLogEntry
 
 GROUP_FIELDS = ("title", "pattern", "location", "message_type", "sample_line", "sample_message", "ticket", "runbook")
 """The text fields of a `FailureGroup` in which the ID is replaced."""
+AUDIT_FIELDS = ("before", "after", "reason")
 SEARCH_KEYS = ("filter", "scope")
 """The keys under which audit entries record a search."""
 ERASED_SCOPE = {"erased": True}
@@ -68,21 +69,22 @@ class Copies:
         # they could not be purged, or their subject has another type (order 42 rather than customer 42).
         self.same_id_links = DeadLetterSubject.objects.filter(id__iexact=self.stored_id)
 
-    def find(self, rows: QuerySet[Any], *fields: str) -> Iterator[Any]:
-        """Lock and yield the rows that mention the ID in one of the fields."""
+    def find(self, rows: QuerySet[Any], *fields: str, with_bare: bool = False) -> Iterator[Any]:
+        """Lock and yield the rows that mention the ID in one of the fields, or with `with_bare` have the bare ID."""
         text = join_columns(rows.model, *fields)
-        candidates = rows.filter(self.mentions.as_filter(text)).annotate(searched_text=text).only(*fields)
-        return (
-            row
-            for row in candidates.select_for_update(of=["self"], no_key=True)
-            if self.mentions.are_in(row.searched_text)
-        )
+        candidates = rows.filter(self.mentions.as_filter(text, with_bare=with_bare)).annotate(searched_text=text)
+        for row in candidates.only(*fields).select_for_update(of=["self"], no_key=True):
+            if self.mentions.are_in(row.searched_text) or (with_bare and self.mentions.has_bare_id(row.searched_text)):
+                yield row
 
-    def erase_text(self, rows: QuerySet[Any], *fields: str) -> int:
-        """Replace the subject's ID with "[erased]" in `fields`, and return the number of rows that changed."""
+    def erase_text(self, rows: QuerySet[Any], *fields: str, is_own: bool = False) -> int:
+        """Replace the subject's ID with "[erased]" in `fields`, and return the number of rows that changed.
+
+        With `is_own`, the rows belong only to the subject, so they lose a bare ID too.
+        """
         count = 0
-        for row in self.find(rows, *fields):
-            values = {name: self.mentions.redact(getattr(row, name)) for name in fields}
+        for row in self.find(rows, *fields, with_bare=is_own):
+            values = {name: self.mentions.redact(getattr(row, name), is_own=is_own) for name in fields}
             for name in fields:
                 # "[erased]" can be longer than the ID, so the text may no longer fit its column.
                 if max_length := rows.model._meta.get_field(name).max_length:
@@ -90,6 +92,37 @@ class Copies:
             if changes := {name: value for name, value in values.items() if value != getattr(row, name)}:
                 count += rows.model._base_manager.filter(pk=row.pk).update(**changes)
         return count
+
+    def erase_own_texts(self, letter_ids: Sequence[UUID], links: QuerySet[DeadLetterSubject]) -> dict[str, int]:
+        """Erase even a bare ID from the audit texts, runs and lifted holds that concern only the subject's letters.
+
+        Call this before the letters are deleted. `letter_ids` is one batch of the subject's letters, and `links` finds
+        the others, with which a bulk action's comment or a run may be shared. Return the counts by the name of a step.
+        """
+        is_own = Q(dead_letter_id__in=letter_ids) | Q(Exists(links.filter(dead_letter=OuterRef("dead_letter_id"))))
+        items = RecoveryItem.objects.filter(run=OuterRef("pk"))
+        run_ids = RecoveryItem.objects.filter(dead_letter_id__in=letter_ids).values("run")
+        runs = RecoveryRun.objects.filter(~Exists(items.filter(~is_own | IS_PROTECTED)), pk__in=run_ids)
+        own_run_ids = list(runs.values_list("pk", flat=True))
+
+        # An entry without a letter can be about a run, or about a message that has become a letter since.
+        message_ids = [message_id for _letter_id, message_id, _source in list_messages(letter_ids)]
+        is_related = Q(Q(run_id__in=own_run_ids) | Q(message_id__in=message_ids), dead_letter_id=None)
+        entries = OperatorAction.objects.filter(Q(dead_letter_id__in=letter_ids) | is_related)
+        texts = AuditText.objects.filter(pk__in=entries.values("text"))
+        audit_count = 0
+        if text_ids := [text.pk for text in self.find(texts, *AUDIT_FIELDS, with_bare=True)]:
+            # `text` has no index, so read the entries only once there is something to erase.
+            others = OperatorAction.objects.filter(~(is_own | is_related) | IS_PROTECTED, text__in=text_ids)
+            texts = AuditText.objects.filter(pk__in=text_ids).exclude(pk__in=others.values("text"))
+            audit_count = self.erase_text(texts, *AUDIT_FIELDS, is_own=True)
+
+        holds = LegalHold.objects.filter(dead_letter_id__in=letter_ids, lifted_at__isnull=False).exclude(IS_PROTECTED)
+        return {
+            "audit_texts": audit_count,
+            "runs": self.erase_text(RecoveryRun.objects.filter(pk__in=own_run_ids), "reason", is_own=True),
+            "lifted_holds": self.erase_text(holds, "reason", is_own=True),
+        }
 
     def erase_subject(self) -> list[Note]:
         """Delete the subject's notes and letter counts, unless it still has letters. Return the deleted notes."""
@@ -194,7 +227,7 @@ class Copies:
     def _erase_run_searches(self, runs: QuerySet[RecoveryRun]) -> int:
         """Erase a bare ID from the searches of runs, which the audit log shows. A preparing run needs its search."""
         count = 0
-        has_id = self.mentions.as_bare_filter(F("scope_label"))
+        has_id = self.mentions.as_filter(F("scope_label"), with_bare=True)
         for run in runs.filter(has_id).exclude(state=RunState.PREPARING).select_for_update(no_key=True):
             label = self.mentions.redact_search(run.scope_label)
             if label != run.scope_label:
@@ -235,7 +268,7 @@ class Copies:
         count = self.erase_text(lifted, "reason")
         for hold in lifted.filter(subject_type=self.mentions.type, subject_id=self.mentions.id):
             count += holds.filter(pk=hold.pk).update(
-                subject_id=ERASED, reason=self.mentions.redact_comment(hold.reason)
+                subject_id=ERASED, reason=self.mentions.redact(hold.reason, is_own=True)
             )
         return count
 
@@ -243,10 +276,10 @@ class Copies:
         """Erase the ID from the comments and values in the audit log, except for letters under a legal hold."""
         held_entries = OperatorAction.objects.filter(IS_PROTECTED, text=OuterRef("pk"))
         texts = texts.exclude(Exists(held_entries))
-        count = self.erase_text(texts, "before", "after", "reason")
+        count = self.erase_text(texts, *AUDIT_FIELDS)
         # Whoever searched for a bare 42 was probably looking for the subject, and the log does not need the number.
         searches = Q(before__has_any_keys=SEARCH_KEYS) | Q(after__has_any_keys=SEARCH_KEYS)
-        has_id = self.mentions.as_bare_filter(join_columns(AuditText, "before", "after"))
+        has_id = self.mentions.as_filter(join_columns(AuditText, "before", "after"), with_bare=True)
         for text in texts.filter(searches, has_id).select_for_update(of=["self"], no_key=True):
             before, after = self._redact_searches(text.before), self._redact_searches(text.after)
             if (before, after) != (text.before, text.after):

@@ -41,6 +41,9 @@ _AFTER_ESCAPE = "|".join(f"(?<={escape})" for escape in _ESCAPES)
 _WORD_START = f"(?:(?<!{_LETTER})|{_AFTER_ESCAPE})"
 _METACHARACTER = re.compile(r"[\\^$.|?*+()\[\]{}]")
 _MIN_SUBSTRING_LENGTH = 4  # Most texts have a shorter substring, such as 42, so testing for it would save no time.
+# A number within a UUID, a date or a time is not a bare ID.
+_UUID_OR_TIME = r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|\d{4}-\d\d-\d\d(?:[T ][\d:.+]{5,24})?"
+_UUID_LENGTH = 36
 _NON_ASCII = re.compile(r"[^\x00-\x7f]")
 
 
@@ -72,11 +75,12 @@ class Mentions:
         id_or_stream = f"{id_forms}{end}|{stream_ids}"
         anywhere = f"({_WORD_START}{type_before}|{start}){id_or_stream}"
         next_to_type = f'({_WORD_START}{type_before}|id": "(?={id_forms}{type_after})){id_or_stream}'
-        self._anywhere = re.compile(anywhere, re.IGNORECASE)
+        # In a match of `_bare`, group 1 is None unless the match is the ID.
+        self._bare = re.compile(f"{_UUID_OR_TIME}|{anywhere}" if subject_id.isalnum() else anywhere, re.IGNORECASE)
         # In a search, the ID starts a value or follows a space. "order:42" and the time "10:42" are something else.
         value_start = r"""(?:(?<![^\s"'“#=,])|(?<=payload:)|(?<=error:))"""
         self._searched = re.compile(f"{value_start}{id_forms}{end}(?!:)", re.IGNORECASE)
-        self._id_forms = id_forms
+        self._forms = re.compile(id_forms, re.IGNORECASE)
         self._others = _compile_other_ids(other_ids, end)
         # Every mention contains one of these. Only ASCII is used, because its case does not depend on the locale.
         ascii_parts = {max(_NON_ASCII.split(form), key=len).lower() for form in forms}
@@ -84,11 +88,16 @@ class Mentions:
 
         # `_sql_pattern` is looser than `_regex`. It leaves out the lookarounds, which are slow in PostgreSQL.
         if self.is_distinctive:
-            self._regex = self._anywhere
+            self._regex = re.compile(anywhere, re.IGNORECASE)
             self._sql_pattern = f"{id_forms}|{stream_ids}"
         else:
             self._regex = re.compile(next_to_type, re.IGNORECASE)
             self._sql_pattern = f"{type_before}{id_forms}|{id_forms}{type_after}|{stream_ids}"
+        # This also matches the ID next to its type. A word can start after an escape, as in `_ESCAPES`.
+        word_start = r"(?:%..|\\[0-9a-z]{1,5}|^|[^0-9a-z])" if subject_id[0].isalnum() else ""
+        if subject_id.isdigit() and not subject_type[-1].isdigit():  # Skip times such as 10:42, which most rows have.
+            word_start = r"(?:%..|\\[0-9a-z]{1,5}|^|[^0-9a-z:]|[^0-9]:|[^0-9][0-9]:)"
+        self._sql_bare_pattern = f"{word_start}{id_forms}(?:$|[^0-9a-z])|{stream_ids}"
 
     def _list_stream_ids(self) -> list[str]:
         """Return the UUIDs of the message streams that could be named after the subject, such as "order:42".
@@ -121,24 +130,25 @@ class Mentions:
             terms = {**terms, "subject": ""}
         return any(self.are_in(str(value)) for value in terms.values())
 
-    def redact(self, value: Any) -> Any:
-        """Return a copy of a string, list or dictionary with the ID replaced. Dictionary keys are not changed."""
+    def redact(self, value: Any, *, is_own: bool = False) -> Any:
+        """Return a copy of a string, list or dictionary with the ID replaced. Dictionary keys are not changed.
+
+        With `is_own`, the value is known to be about the subject, so a bare ID is replaced too.
+        """
         if isinstance(value, list):
-            return [self.redact(item) for item in value]
+            return [self.redact(item, is_own=is_own) for item in value]
         if isinstance(value, dict):
             # The patterns see one string at a time, so they would miss a short ID whose type is under another key.
             if value.get("subject_type") == self.type and value.get("subject_id") == self.id:
-                value = {**value, "subject_id": ERASED}
-            return {key: self.redact(item) for key, item in value.items()}
+                value, is_own = {**value, "subject_id": ERASED}, True
+            return {key: self.redact(item, is_own=is_own) for key, item in value.items()}
         if not isinstance(value, str):
             return value
         parts = self._split(value)
         parts[::2] = [self._regex.sub(rf"\1{ERASED}", part) for part in parts[::2]]
+        if is_own and not self.is_distinctive:
+            parts[::2] = [self._bare.sub(_replace_bare, part) for part in parts[::2]]
         return "".join(parts)
-
-    def redact_comment(self, comment: str) -> str:
-        """Replace the ID in a comment about the subject. Unlike `redact`, this also replaces a bare ID such as 42."""
-        return self._anywhere.sub(rf"\1{ERASED}", comment)
 
     def redact_search(self, search: Any) -> Any:
         """Replace even a bare ID in a recorded search: a filter's terms, or a description such as "Letters (Text: 42)".
@@ -159,22 +169,29 @@ class Mentions:
         parts[::2] = [self._searched.sub(ERASED, part) for part in parts[::2]]
         return "".join(parts)
 
-    def is_only_bare_in(self, text: str) -> bool:
-        """Return True if `text` has the ID only without its type, where it may mean something else."""
-        return not self.are_in(text) and any(map(self._anywhere.search, self._split(text)[::2]))
+    def has_bare_id(self, text: str) -> bool:
+        """Return True if `text` has the ID as a word, with or without its type."""
+        for part in self._split(text)[::2]:
+            # `_bare` is slow, so try it only around each occurrence.
+            for form in self._forms.finditer(part):
+                nearby = self._bare.finditer(part, max(form.start() - _UUID_LENGTH, 0), form.end() + _UUID_LENGTH)
+                if any(match[1] is not None and match.end() == form.end() for match in nearby):
+                    return True
+        return False
 
-    def as_bare_filter(self, text: Expression | F) -> Q:
-        """Return a query condition that selects the rows whose `text` contains the ID, with or without its type."""
-        return Q(IRegex(text, self._id_forms))
+    def as_filter(self, text: Expression | F, *, with_bare: bool = False) -> Q:
+        """Return a query condition that selects the rows whose `text` may mention the ID, or may have the bare ID.
 
-    def as_filter(self, text: Expression) -> Q:
-        """Return a query condition that selects the rows whose `text` may mention the ID.
-
-        The condition also matches some rows without a mention, so check each result with `are_in`.
+        The condition also matches some other rows, so check each result with `are_in` or `has_bare_id`.
         """
+        pattern = self._sql_bare_pattern if with_bare else self._sql_pattern
         if min(map(len, self._substrings)) < _MIN_SUBSTRING_LENGTH:
-            return Q(IRegex(text, self._sql_pattern))
-        return Q(_Search(text, Cast(Value(self._substrings), ArrayField(TextField())), Value(self._sql_pattern)))
+            return Q(IRegex(text, pattern))
+        return Q(_Search(text, Cast(Value(self._substrings), ArrayField(TextField())), Value(pattern)))
+
+
+def _replace_bare(match: re.Match[str]) -> str:
+    return match[0] if match[1] is None else match[1] + ERASED
 
 
 class _Search(Func):

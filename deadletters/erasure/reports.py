@@ -16,11 +16,13 @@ from django.db.models.functions import Left
 from django.utils.translation import gettext_lazy as _
 
 from deadletters.common.failures.failure import DEFAULT_LIMITS
+from deadletters.erasure.examples import Example
 from deadletters.erasure.mentions import Mentions
 from deadletters.erasure.steps import (
-    BARE_NOTES,
+    BARE_PREFIX,
     LETTER_TABLES,
     MASKED_LETTERS,
+    MAX_BARE_ROWS,
     MAX_LISTED_LETTERS,
     list_searched_models,
 )
@@ -28,6 +30,7 @@ from deadletters.exports.released import RELEASED
 from deadletters.exports.shapes import Choice, Dict, Id, Integer, List, Nested, Shape, Text
 from deadletters.letters.queries.released import ReleasedMessages, find_released_messages
 from deadletters.models import (
+    AuditText,
     DeadLetter,
     DeadLetterSubject,
     Erasure,
@@ -70,6 +73,10 @@ KEPT_LETTERS = {
     "recovering": _("Letters that are being recovered. Erase again when the recovery has ended."),
     "legal_hold": _("Letters under a legal hold. Erase again when the hold has been lifted."),
     "rules_pending": _("Letters that a legal hold may cover. Erase again when their subjects and groups are known."),
+    "shared": _(
+        "Unresolved letters that also have another subject of this type. The erasure holds them. Edit and recover them,"
+        " or give them up, and then erase again."
+    ),
     "blocks_stream": _("Letters that block a stream. Erase again and choose to unblock the streams."),
     "purgeable": _("Letters that arrived or became erasable during the erasure. Erase again."),
 }
@@ -122,8 +129,18 @@ MASKED_SUBJECTS = _(
 )
 UNREAD_SUBJECTS = _("Letters with masked subjects. There are too many to preview, but the erasure searches them.")
 MISSING_SUBJECTS = _("Letters that named too many subjects to store. The missing ones were not searched. Review them.")
-BARE_ID = _("Notes that have the ID without the subject's type, where it may mean something else. Review them.")
-SHORT_ID = _("The ID could be an ordinary word or number, so it counts as a mention only next to the subject's type.")
+BARE_ID = _("%(records)s that have the ID without the subject's type, where it may mean something else. Review them.")
+BARE_LIMIT = _("There may be more, because counting stops at %(limit)s.")
+BARE_LABELS = {
+    **RECORD_LABELS,
+    **dict.fromkeys(LETTER_TABLES, _("Other letters")),
+    **dict.fromkeys([AuditText._meta.db_table, OperatorAction._meta.db_table], _("Audit entries")),
+    LegalHold._meta.db_table: _("Legal holds"),
+}
+SHORT_ID = _(
+    "The ID could be an ordinary word or number. Without the subject's type, it is erased only from searches and from"
+    " texts that belong to the subject alone."
+)
 ARCHIVES = _("Retention archives, which may contain the subject. Restoring them leaves its letters out.")
 ELSEWHERE = {
     "exports": _("Exports, downloads, log files and notifications that were already sent."),
@@ -132,12 +149,14 @@ ELSEWHERE = {
     "brokers": _("Messages in brokers and in other connected systems."),
 }
 
+_EXAMPLE = Shape("Example", label=Text(), url=Text(help_text="The path of a page that shows the record, or empty."))
 _KEPT = Shape(
     "Kept",
     code=Text(),
     count=Integer(null=True, help_text="Null if it is unknown."),
     tables=List(Text()),
     letters=List(Id(), help_text="The first few of the letters."),
+    examples=List(Nested(_EXAMPLE), help_text="The first few of the other records that have the ID without its type."),
     explanation=Text("reason"),
 )
 _OTHER_SUBJECT = Shape("OtherSubject", type=Text(), id=Text(), letters=Integer())
@@ -164,6 +183,7 @@ class Kept:
         count: The number of letters or rows, or None if it is unknown.
         tables: The tables that contain the data.
         letters: The ids of the first few affected letters.
+        examples: The first few affected rows that no letter's page shows.
     """
 
     code: str
@@ -171,6 +191,7 @@ class Kept:
     count: int | None = None
     tables: Sequence[str] = ()
     letters: Sequence[str] = ()
+    examples: Sequence[Example] = ()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -198,15 +219,16 @@ class ErasureReport:
         return ERASURE.serialize(self)
 
 
-def classify(letters: QuerySet[DeadLetter], *, unblock_streams: bool) -> QuerySet[Any]:
+def classify(letters: QuerySet[DeadLetter], is_shared: Q, *, unblock_streams: bool) -> QuerySet[Any]:
     """Annotate each letter with a `code`: "purgeable" if it can be deleted, or else the reason why it is kept.
 
-    The codes are the keys of `KEPT_LETTERS`. They predict what `purge_letters` would do with each letter.
+    The codes are the keys of `KEPT_LETTERS`. They predict what the erasure would do with each letter.
     """
     rules = [When(recovery_status=RecoveryStatus.RECOVERING, then=Value("recovering"))]
     if LegalHold.objects.filter(lifted_at=None).exists():
         rules.append(When(IS_LEGALLY_HELD, then=Value("legal_hold")))
         rules.append(When(IS_POSSIBLY_HELD, then=Value("rules_pending")))
+    rules.append(When(is_shared, then=Value("shared")))
     if not unblock_streams:
         # A letter blocks a stream if it has a `StreamBlock`, or if the stream names it in `held_by`. The stream's later
         # messages then wait for the letter.
@@ -237,7 +259,7 @@ def list_other_subjects(letters: QuerySet[Any], mentions: Mentions) -> list[dict
     Subjects of the same type as the erased subject come first.
     """
     # "rules_pending" and "blocks_stream" letters are counted too, although the erasure may keep them.
-    erasable = letters.exclude(code__in=["recovering", "legal_hold"])
+    erasable = letters.exclude(code__in=["recovering", "legal_hold", "shared"])
     links = DeadLetterSubject.objects.filter(dead_letter__in=erasable.values("pk"))
     stored_ids = list_stored_ids(mentions.id)
     links = links.exclude(Q(id__in=stored_ids) | Q(secret_id__in=stored_ids), type=mentions.type)
@@ -249,12 +271,12 @@ def list_other_subjects(letters: QuerySet[Any], mentions: Mentions) -> list[dict
     ]
 
 
-def find_released(letters: QuerySet[DeadLetter], mentions: Mentions) -> ReleasedMessages | None:
+def find_released(letters: QuerySet[DeadLetter], is_shared: Q, mentions: Mentions) -> ReleasedMessages | None:
     """Return the queued messages that would run if the erasure deleted these letters and unblocked their streams.
 
     A report must not show the subject's ID, so a stream whose UUID equals that ID is not listed.
     """
-    released = find_released_messages(classify(letters, unblock_streams=True).filter(code="purgeable"))
+    released = find_released_messages(classify(letters, is_shared, unblock_streams=True).filter(code="purgeable"))
     if released is None:
         return None
     streams = [stream for stream in released.streams if mentions.id.lower() != str(stream.stream_id)]
@@ -267,9 +289,9 @@ def list_kept_rows(erasure: Erasure) -> Iterator[Kept]:
     That search is skipped if the user lacks the reveal permission. A single "not_searched" entry then says so.
     """
     # `{table: {"count": number of rows, "letters": first letter ids}}`. Each table is removed as it is reported.
-    mentions = {name: row for name, row in erasure.mentions.items() if name != MASKED_LETTERS}
-    if notes := mentions.pop(BARE_NOTES, None):
-        yield Kept(code="notes", reason=str(BARE_ID), tables=[Note._meta.db_table], **notes)
+    mentions = {
+        name: row for name, row in erasure.mentions.items() if not name.startswith((MASKED_LETTERS, BARE_PREFIX))
+    }
     if not erasure.can_reveal:
         tables = [model._meta.db_table for model in list_searched_models()]
         yield Kept(code="not_searched", reason=str(NOT_SEARCHED), tables=tables)
@@ -287,6 +309,31 @@ def list_kept_rows(erasure: Erasure) -> Iterator[Kept]:
     for label, tables in tables_by_label.items():
         count = sum(mentions[table]["count"] for table in tables)
         yield Kept(code="other_rows", reason=OTHER_ROWS % {"records": label}, count=count, tables=tables)
+
+
+def list_bare_rows(erasure: Erasure) -> Iterator[Kept]:
+    """Yield a `Kept` entry for each kind of row in which the erasure has found only the bare ID."""
+    rows_by_label: defaultdict[str, dict[str, Any]] = defaultdict(dict)
+    for name, row in sorted(erasure.mentions.items()):
+        if name.startswith(BARE_PREFIX):
+            table = name.removeprefix(BARE_PREFIX)
+            rows_by_label[str(BARE_LABELS.get(table, _("Other records")))][table] = row
+    for label, rows in rows_by_label.items():
+        counts = [row["count"] for row in rows.values()]
+        letters = sorted({letter_id for row in rows.values() for letter_id in row["letters"]})[:MAX_LISTED_LETTERS]
+        examples = [Example(*example) for row in rows.values() for example in row.get("examples", ())]
+        reason = BARE_ID % {"records": label}
+        if max(counts) >= MAX_BARE_ROWS:
+            reason = f"{reason} {BARE_LIMIT % {'limit': f'{MAX_BARE_ROWS:,}'}}"
+        yield Kept(
+            code="notes" if Note._meta.db_table in rows else "bare_id",
+            reason=reason,
+            # One letter can have the ID in several tables.
+            count=max(*counts, len(letters)) if rows.keys() <= set(LETTER_TABLES) else sum(counts),
+            tables=[*rows],
+            letters=letters,
+            examples=examples[: MAX_LISTED_LETTERS - len(letters)],
+        )
 
 
 def list_unsearched(subject_type: str, *, can_reveal: bool) -> Iterator[Kept]:

@@ -18,6 +18,7 @@ from uuid import UUID
 
 from django.core.exceptions import ValidationError
 from django.db import OperationalError, transaction
+from django.db.models import Q, QuerySet
 from django.db.models.functions import Now
 from django.utils.translation import gettext as _
 from psycopg.errors import DeadlockDetected
@@ -32,9 +33,16 @@ from deadletters.conf import conf
 from deadletters.erasure import reports
 from deadletters.erasure.mentions import Mentions
 from deadletters.erasure.reports import ErasureReport, Kept
-from deadletters.erasure.steps import MASKED_LETTERS, Step, Steps, select_letters
+from deadletters.erasure.steps import (
+    MASKED_LETTERS,
+    Step,
+    Steps,
+    has_other_link,
+    select_letters,
+    select_possibly_shared,
+)
 from deadletters.letters.services.changes import require_reason
-from deadletters.models import Erasure, LegalHold
+from deadletters.models import DeadLetter, Erasure, LegalHold
 from deadletters.subjects import erased, holds, scan
 from deadletters.subjects.finding import find_subjects
 from deadletters.subjects.queries import list_stored_ids
@@ -70,14 +78,15 @@ def preview_erasure(*, user: Any, subject_type: str, subject_id: str, unblock_st
         if len(candidate_ids) == MAX_UNSEEN or (candidate_ids and time.monotonic() - started_at >= REQUEST_SECONDS):
             unsearched.append(Kept(code="masked_subjects", reason=str(reports.UNREAD_SUBJECTS), count=entries.count()))
     subject_letters = select_letters(mentions, can_reveal=can_reveal, masked_ids=masked_ids)
-    letters = reports.classify(subject_letters, unblock_streams=unblock_streams)
+    is_shared = _match_shared(subject_letters, mentions)
+    letters = reports.classify(subject_letters, is_shared, unblock_streams=unblock_streams)
     groups = reports.list_kept_letters(letters)
     kept = [group for group in groups if group.code != "purgeable"]
     reason = _("Queued messages, events, older audit entries and other letters that mention the ID.")
     return ErasureReport(
         state="preview",
         other_subjects=reports.list_other_subjects(letters, mentions),
-        released=reports.find_released(subject_letters, mentions),
+        released=reports.find_released(subject_letters, is_shared, mentions),
         letters=sum(group.count or 0 for group in groups if group.code == "purgeable"),
         remaining_letters=sum(group.count or 0 for group in kept),
         kept=[
@@ -127,7 +136,7 @@ def erase_subject(
     deadline = time.monotonic() + (REQUEST_SECONDS if seconds is None else seconds)
     actor = _authorize(user, subject_type, subject_id)
     mentions = Mentions(subject_type, subject_id)
-    reason = mentions.redact_comment(require_reason(reason))
+    reason = mentions.redact(require_reason(reason), is_own=True)
     with statement_timeout(conf().page_timeout_seconds):
         erasure = None if restart else _find_running(user, actor, mentions)
         if erasure is None:
@@ -136,7 +145,7 @@ def erase_subject(
             _check_preview(user, mentions, count, unblock_streams=unblock_streams)
             erasure = _start(user, actor, mentions, reason)
 
-    steps = Steps(erasure, mentions, user=user, reason=reason, unblock_streams=unblock_streams)
+    steps = Steps(erasure, mentions, user=user, actor=actor, reason=reason, unblock_streams=unblock_streams)
     while True:
         with statement_timeout(conf().page_timeout_seconds):
             # A concurrent call waits here, and then continues with the next batch.
@@ -171,6 +180,17 @@ def _authorize(user: Any, subject_type: str, subject_id: str) -> log.Actor:
     if mask_subject(subject_type, subject_id) != subject_id:
         log.authorize(user, permissions.REVEAL)
     return actor
+
+
+def _match_shared(letters: QuerySet[DeadLetter], mentions: Mentions) -> Q:
+    """Return the condition that one of the subject's `letters` is shared. See `erased.find_shared_letters`.
+
+    Up to `MAX_UNSEEN` letters are read. The others are judged by their links alone.
+    """
+    candidate_ids = list(select_possibly_shared(letters, mentions).values_list("pk", flat=True)[:MAX_UNSEEN])
+    is_shared = erased.find_shared_letters(candidate_ids, mentions.type, mentions.id, seconds=REQUEST_SECONDS)
+    shared_ids = [letter_id for letter_id in is_shared if is_shared[letter_id]]
+    return Q(pk__in=shared_ids) | (has_other_link(mentions) & ~Q(pk__in=is_shared))
 
 
 def _apply_rules(subject_type: str) -> None:
@@ -238,7 +258,7 @@ def _start(user: Any, actor: log.Actor, mentions: Mentions, reason: str) -> Eras
         **_identify(user, actor, mentions),
         key_id=erased.get_key_id(erased.get_keys()[0]),
     )
-    after = {"erasure": erasure.pk, "subject_type": mentions.redact_comment(mentions.type)[:200]}
+    after = {"erasure": erasure.pk, "subject_type": mentions.redact(mentions.type, is_own=True)[:200]}
     log.record(actor=actor, action="erase_start", after=after, reason=reason)
     return erasure
 
@@ -314,7 +334,8 @@ def _build_result(erasure: Erasure, mentions: Mentions, *, unblock_streams: bool
     """
     masked_ids = erasure.mentions.get(MASKED_LETTERS, {}).get("letters", ())
     letters = select_letters(mentions, can_reveal=erasure.can_reveal, masked_ids=masked_ids)
-    kept = reports.list_kept_letters(reports.classify(letters, unblock_streams=unblock_streams))
+    is_shared = _match_shared(letters, mentions)
+    kept = reports.list_kept_letters(reports.classify(letters, is_shared, unblock_streams=unblock_streams))
     copies = dict(erasure.erased)
     return ErasureReport(
         state="finished",
@@ -326,6 +347,7 @@ def _build_result(erasure: Erasure, mentions: Mentions, *, unblock_streams: bool
             *kept,
             *reports.list_unsearched(mentions.type, can_reveal=erasure.can_reveal),
             *reports.list_kept_rows(erasure),
+            *reports.list_bare_rows(erasure),
             *reports.list_unreachable(is_distinctive=mentions.is_distinctive),
         ],
     )

@@ -10,22 +10,28 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
-from itertools import batched
+from itertools import batched, islice
 from typing import Any
+from urllib.parse import parse_qsl
 from uuid import UUID
 
 from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, router
-from django.db.models import Exists, F, Model, OuterRef, QuerySet
+from django.db.models import Exists, Model, OuterRef, Q, QuerySet
 
 from deadletters import signals
+from deadletters.audit.log import Actor
+from deadletters.base.filters.base import mask_term
 from deadletters.base.timeouts import statement_timeout
 from deadletters.conf import conf
 from deadletters.erasure import notifications
 from deadletters.erasure.copies import Copies, list_messages
+from deadletters.erasure.examples import build_example, find_showing_letter
 from deadletters.erasure.mentions import Mentions, join_columns, list_text_fields
 from deadletters.letters.services.purge import purge_letters
+from deadletters.lifecycle.erasure_holds import hold_shared_letters
 from deadletters.models import (
+    UNRESOLVED,
     AuditText,
     ConnectorState,
     DeadLetter,
@@ -42,8 +48,8 @@ from deadletters.models import (
     SubjectCount,
     SubjectDelta,
 )
-from deadletters.subjects import holds
-from deadletters.subjects.queries import get_subject_key, select_links
+from deadletters.subjects import erased, holds
+from deadletters.subjects.queries import get_subject_key, list_stored_ids, select_links
 from queues.masking.text import mask_text
 from queues.models import DeliveryLogEntry, OutboxMessage
 from queues.routers import list_app_labels
@@ -54,11 +60,13 @@ MAX_LISTED_LETTERS = 20
 MAX_SIMILAR_IDS = 200
 RULE_BATCH_SIZE = 100
 MAX_KEPT_MASKED = 10_000
+MAX_BARE_ROWS = 1_000
+"""Counting a table's bare IDs stops here, because an ID such as 2 can be in every letter."""
 
 MASKED_LETTERS = "masked letters"
 """The key in `Erasure.mentions` of the letters that only a rule links to the subject, and that could not be deleted."""
-BARE_NOTES = "bare notes"
-"""The key in `Erasure.mentions` of the notes that have the ID without its type."""
+BARE_PREFIX = "bare "
+"""Precedes a table's name in the key in `Erasure.mentions` of its rows that have only the bare ID."""
 
 LETTER_TABLES = (
     "wh_dead_letters", "deadletters_occurrences", "deadletters_payload_versions", "deadletters_search_entries",
@@ -77,6 +85,17 @@ FREE_TEXT = {
     "queues.SourcePause": ["reason"],
 }
 """The fields, by model, in which the ID is simply replaced with "[erased]". No filter or rule depends on them."""
+OPERATOR_TEXT = {
+    "deadletters.AuditText": ["reason"],
+    "deadletters.FailureGroup": ["ticket", "runbook"],
+    "deadletters.LegalHold": ["reason"],
+    "deadletters.Note": ["text"],
+    "deadletters.RecoveryPolicy": ["name"],
+    "deadletters.RecoveryRun": ["reason"],
+    "deadletters.SavedView": ["name", "query"],
+    "queues.SourcePause": ["reason"],
+}
+"""The fields, by model, in which a user without the reveal permission may count a bare ID."""
 
 
 @dataclass(frozen=True)
@@ -105,6 +124,20 @@ def select_letters(
     return DeadLetter.objects.filter(pk__in=letter_ids)
 
 
+def has_other_link(mentions: Mentions) -> Q:
+    """Return the condition that a letter is unresolved, and is linked to another subject of the erased type."""
+    stored_ids = [mentions.id, *list_stored_ids(mentions.id)]
+    links = DeadLetterSubject.objects.filter(dead_letter=OuterRef("pk"), type=mentions.type)
+    links = links.exclude(id__in=stored_ids).exclude(secret_id__in=stored_ids)
+    return Q(Exists(links), recovery_status__in=UNRESOLVED)
+
+
+def select_possibly_shared(letters: QuerySet[DeadLetter], mentions: Mentions) -> QuerySet[DeadLetter]:
+    """Narrow `letters` down to those that `erased.find_shared_letters` has to read."""
+    lacks_links = Exists(holds.select_masked_entries(mentions.type).filter(pk=OuterRef("pk")))
+    return letters.filter(has_other_link(mentions) | Q(lacks_links, recovery_status__in=UNRESOLVED))
+
+
 def _list_similar_ids(mentions: Mentions) -> list[str]:
     """Return the IDs of other subjects that could be mistaken for the ID that is being erased.
 
@@ -124,8 +157,11 @@ class Steps:
     The steps record their counts in the `erasure` object, which the caller must save.
     """
 
-    def __init__(self, erasure: Erasure, mentions: Mentions, *, user: Any, reason: str, unblock_streams: bool) -> None:
+    def __init__(
+        self, erasure: Erasure, mentions: Mentions, *, user: Any, actor: Actor, reason: str, unblock_streams: bool
+    ) -> None:
         self.erasure = erasure
+        self.actor = actor
         self.mentions = mentions
         self.links = select_links(mentions.type, mentions.id, with_secret=erasure.can_reveal)
         # When acme-corp is erased, texts about the customer acme-corp-eu must not change. `copies` therefore gets its
@@ -145,8 +181,6 @@ class Steps:
         yield Step("groups", FailureGroup.objects.all(), copies.erase_groups, PURGE_BATCH_SIZE)
         yield Step("merged_groups", GroupAlias.objects.all(), copies.erase_merged_groups)
         yield Step("notes", Note.objects.all(), copies.erase_notes)
-        if not self.mentions.is_distinctive:
-            yield Step("bare_notes", Note.objects.all(), self.count_bare_notes)
         yield Step("latest_notes", DeadLetter.objects.all(), copies.erase_latest_notes)
         yield Step("runs", RecoveryRun.objects.all(), copies.erase_runs)
         yield Step("saved_views", SavedView.objects.all(), copies.erase_saved_views)
@@ -167,31 +201,40 @@ class Steps:
         if self.erasure.can_reveal:
             for model in models:
                 yield Step(f"search {model._meta.db_table}", model._base_manager.all(), self.count_mentions)
+        elif not self.mentions.is_distinctive:
+            for model in (model for model in models if model._meta.label in OPERATOR_TEXT):
+                yield Step(f"search {model._meta.db_table}", model._base_manager.all(), self.count_operator_texts)
 
     def purge_linked(self, links: QuerySet[DeadLetterSubject]) -> int:
         """Delete the letters that `links` point to, and return the number of deleted letters."""
         letter_ids = list(links.values_list("dead_letter", flat=True))
-        return len(self.purge(DeadLetter.objects.filter(pk__in=letter_ids)))
+        return len(self._purge_unless_shared(letter_ids))
 
     def purge_masked(self, entries: QuerySet[LetterSearchEntry]) -> int:
         """Delete the letters in which a rule finds the subject in a masked value. They are counted under "letters"."""
         letter_ids = holds.find_masked_letters(
             list(entries.values_list("pk", flat=True)), self.mentions.type, self.mentions.id
         )
-        purged = self.purge(DeadLetter.objects.filter(pk__in=letter_ids))
+        purged = self._purge_unless_shared(letter_ids)
         self.add_erased("letters", len(purged))
         if kept := [str(letter_id) for letter_id in letter_ids if letter_id not in purged]:
             self._add_mentions(MASKED_LETTERS, len(kept), kept, limit=MAX_KEPT_MASKED)
         return 0
 
-    def count_bare_notes(self, notes: QuerySet[Note]) -> int:
-        """Count the notes that show the ID without its type, and record for each a letter whose page shows it."""
-        mentions = self.copies.mentions
-        candidates = notes.filter(mentions.as_bare_filter(F("text"))).select_related("group")
-        if matches := [note for note in candidates if mentions.is_only_bare_in(mask_text(note.text))]:
-            letter_ids = filter(None, map(_find_showing_letter, matches[:MAX_LISTED_LETTERS]))
-            self._add_mentions(BARE_NOTES, len(matches), list(map(str, letter_ids)))
-        return 0
+    def _purge_unless_shared(self, letter_ids: Sequence[UUID]) -> set[UUID]:
+        """Hold the subject's shared letters, and delete the others. Return the ids of the deleted letters."""
+        if not letter_ids:
+            return set()
+        letters = DeadLetter.objects.filter(pk__in=letter_ids)
+        list(letters.locked().values_list("pk"))  # A letter must not gain a subject or be reopened after this check.
+        if not self.mentions.is_distinctive:  # The later steps erase a distinctive ID from every text.
+            for name, count in self.copies.erase_own_texts(letter_ids, self.links).items():
+                self.add_erased(name, count)
+        candidate_ids = list(select_possibly_shared(letters, self.mentions).values_list("pk", flat=True))
+        is_shared = erased.find_shared_letters(candidate_ids, self.mentions.type, self.mentions.id)
+        shared_ids = [letter_id for letter_id in is_shared if is_shared[letter_id]]
+        hold_shared_letters(shared_ids, self.actor)
+        return self.purge(letters.exclude(pk__in=shared_ids))
 
     def purge_notifications(self, letters: QuerySet[DeadLetter]) -> int:
         """Delete the notifications among `letters` that mention the subject, and return their number."""
@@ -258,7 +301,7 @@ class Steps:
         return 0
 
     def count_mentions(self, rows: QuerySet[Any]) -> int:
-        """Count the rows that still mention the ID, and add the count to `self.erasure.mentions`.
+        """Count the rows that still mention the ID or have the bare ID, and add the counts to `self.erasure.mentions`.
 
         Return 0, because this step erases nothing.
 
@@ -273,12 +316,61 @@ class Steps:
         elif rows.model in (SubjectCount, SubjectDelta):  # The report lists the subject's counts with its letters.
             rows = rows.exclude(Exists(self.links.filter(subject_key=OuterRef("subject_key"))))
         text = join_columns(rows.model)
-        candidates = rows.filter(self.mentions.as_filter(text)).values_list(text, key).iterator(chunk_size=20)
-        if keys := {row_key for row_text, row_key in candidates if self.mentions.are_in(row_text)}:
+        room = self._count_bare_room(rows.model)
+        candidates = rows.filter(self.mentions.as_filter(text, with_bare=room > 0))
+        keys, bare_keys = set(), set()
+        for row_text, row_key in candidates.values_list(text, key).iterator(chunk_size=20):
+            if self.mentions.are_in(row_text):
+                keys.add(row_key)
+            elif len(bare_keys) < room and self._has_bare_id(rows.model, row_text):
+                bare_keys.add(row_key)
+        if keys:
             # The report must not show a letter id that contains the subject's ID.
             letter_ids = sorted(map(str, keys)) if table in LETTER_TABLES else []
             self._add_mentions(table, len(keys), [pk for pk in letter_ids if not self.mentions.are_in(pk)])
+        self._add_bare_rows(rows.model, sorted(bare_keys - keys))
         return 0
+
+    def count_operator_texts(self, rows: QuerySet[Any]) -> int:
+        """Count the rows whose masked `OPERATOR_TEXT` has the bare ID. Return 0, because this step erases nothing."""
+        if room := self._count_bare_room(rows.model):
+            text = join_columns(rows.model, *OPERATOR_TEXT[rows.model._meta.label])
+            candidates = rows.filter(self.mentions.as_filter(text, with_bare=True)).order_by("pk")
+            keys = (
+                pk for row_text, pk in candidates.values_list(text, "pk") if self._has_bare_id(rows.model, row_text)
+            )
+            self._add_bare_rows(rows.model, list(islice(keys, room)))
+        return 0
+
+    def _count_bare_room(self, model: type[Model]) -> int:
+        """Return how many more rows with a bare ID are counted in a model's table."""
+        if self.mentions.is_distinctive or model is Erasure:  # An erasure's own counts could equal the ID.
+            return 0
+        count: int = self.erasure.mentions.get(BARE_PREFIX + model._meta.db_table, {}).get("count", 0)
+        return MAX_BARE_ROWS - count
+
+    def _has_bare_id(self, model: type[Model], text: str) -> bool:
+        mentions = self.copies.mentions
+        # Masking is slow, so search the original first.
+        return mentions.has_bare_id(text) and mentions.has_bare_id(_mask(model, text))
+
+    def _add_bare_rows(self, model: type[Model], keys: Sequence[Any]) -> None:
+        """Count rows with a bare ID, and record the first ones as letters or as examples."""
+        if not keys:
+            return
+        table = model._meta.db_table
+        letter_ids, example_keys = [], []
+        # Any other type of key could be the ID, or a secret.
+        for key in (key for key in keys[:MAX_LISTED_LETTERS] if isinstance(key, int | UUID)):
+            if table in LETTER_TABLES:
+                letter_ids.append(str(key))
+            elif model is Note and (letter_id := find_showing_letter(key)):
+                letter_ids.append(str(letter_id))
+            else:
+                example_keys.append(key)
+        self._add_mentions(BARE_PREFIX + table, len(keys), letter_ids)
+        examples = self.erasure.mentions[BARE_PREFIX + table].setdefault("examples", [])
+        examples += [build_example(model, key) for key in example_keys[: MAX_LISTED_LETTERS - len(examples)]]
 
     def _add_mentions(self, name: str, count: int, letter_ids: list[str], limit: int = MAX_LISTED_LETTERS) -> None:
         totals = self.erasure.mentions.setdefault(name, {"count": 0, "letters": []})
@@ -291,14 +383,12 @@ class Steps:
             self.erasure.erased[name] = self.erasure.erased.get(name, 0) + count
 
 
-def _find_showing_letter(note: Note) -> UUID | None:
-    """Return a letter whose page shows a note: the note's own letter, or one of its group or subject."""
-    if note.group:
-        return note.group.sample_letter_id
-    if note.subject_key:
-        links = DeadLetterSubject.objects.filter(subject_key=note.subject_key).order_by("dead_letter_id")
-        return links.values_list("dead_letter_id", flat=True).last()
-    return note.dead_letter_id
+def _mask(model: type[Model], text: str) -> str:
+    """Mask the joined columns of a row. A saved view's query is URL-encoded, so its terms are masked one by one."""
+    if model is not SavedView:
+        return mask_text(text)
+    start, _newline, query = text.rpartition("\n")
+    return "\n".join([mask_text(start), *(mask_term(name, value) for name, value in parse_qsl(query))])
 
 
 def list_searched_models() -> list[type[Model]]:

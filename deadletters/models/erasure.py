@@ -22,7 +22,8 @@ class Erasure(models.Model):
         step, position: The name of the current step, and the key of the last row that the step has processed.
         batch_size: The reduced number of rows for the next batch, if a larger batch has timed out.
         erased: Maps each step's name to the number of letters, or copies of their data, that the step has erased.
-        mentions: The rows that still mention the ID, as `{table: {"count": ..., "letters": ...}}`.
+        mentions: The rows that still mention the ID, as `{table: {"count": ..., "letters": ...}}`. See
+            `erasure.steps` for the other keys.
     """
 
     id = models.BigAutoField(primary_key=True)

@@ -6,20 +6,35 @@ settings and never in the database, so a copy of the database is not enough to c
 """
 
 import json
-from collections.abc import Mapping, Sequence
+import math
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
+from typing import NamedTuple
 from uuid import UUID
 
 from django.conf import settings
 from django.db.models import Q, QuerySet
 from django.utils.crypto import salted_hmac
 
+from deadletters.audit.log import Actor
 from deadletters.common.failures.failure import Subject, shorten_id
 from deadletters.conf import conf
-from deadletters.models import DeadLetter, DeadLetterSubject, Erasure
+from deadletters.models import DeadLetter, DeadLetterSubject, Erasure, SubjectRule
 from deadletters.subjects.finding import Finding, find_subjects
+from deadletters.subjects.queries import list_stored_ids
 from deadletters.subjects.rules import load_rules
 from queues.db import fetch_all
+
+ACTOR = Actor(name="erasure")
+"""Who deletes or holds a late report of an erased subject, according to the audit log."""
+
+
+class ErasedLetter(NamedTuple):
+    """The erasure of a letter's subject. `is_shared`: another subject of that type has not been erased."""
+
+    erasure: Erasure
+    is_shared: bool
 
 
 def get_keys() -> Sequence[str | bytes]:
@@ -93,8 +108,8 @@ def find_erasures(findings: Sequence[Finding]) -> dict[tuple[UUID, Subject], Era
 
 def find_erased_letters(
     letter_ids: Sequence[UUID], sent_at: Mapping[UUID, datetime] | None = None
-) -> dict[UUID, Erasure]:
-    """Return the letters that failed before one of their subjects was erased, as `{letter id: erasure}`.
+) -> dict[UUID, ErasedLetter]:
+    """Return the letters that failed before one of their subjects was erased, by letter id.
 
     Args:
         letter_ids: Letters that were stored late, for example by an import, so that an erasure could have missed them.
@@ -108,16 +123,59 @@ def find_erased_letters(
     sent_before = {pk: time for pk, time in (sent_at or {}).items() if time <= latest}
     is_earlier = Q(dead_lettered_at__lte=latest) | Q(pk__in=sent_before)
     earlier = DeadLetter.objects.filter(is_earlier, pk__in=letter_ids).values_list("pk", flat=True)
-    findings = {finding.letter_id: finding for finding in find_subjects(list(earlier), load_rules().rules)}
+    findings = _find_all_subjects(list(earlier), load_rules().rules)
     # Treat the letters in `sent_before` as having failed when they were sent.
     for pk in sent_before.keys() & findings.keys():
         findings[pk].failed_at = min(sent_before[pk], findings[pk].failed_at)
         findings[pk].precedes_erasure = True
-    # Add the subjects that are already stored for each letter to those that the rules have found.
+    erasures = find_erasures(list(findings.values()))
+    matches = defaultdict(list)
+    for (letter_id, subject), erasure in erasures.items():
+        is_shared = _has_other_subject(findings[letter_id], subject.type, [subject.id], erasures)
+        matches[letter_id].append(ErasedLetter(erasure, is_shared))
+    # Of several erasures, prefer one whose key is still known, and then one that would have deleted the letter.
+    return {
+        letter_id: max(letter_matches, key=lambda match: (is_verifiable(match.erasure), not match.is_shared))
+        for letter_id, letter_matches in matches.items()
+    }
+
+
+def find_shared_letters(
+    letter_ids: Sequence[UUID], subject_type: str, subject_id: str, *, seconds: float = math.inf
+) -> dict[UUID, bool]:
+    """Return whether each of a subject's unresolved letters is *shared*, by letter id.
+
+    A shared letter has another subject of the same type, which has not been erased. Deleting the letter would give up
+    that subject's work. Letters that were not read within `seconds` are left out.
+    """
+    if not letter_ids:
+        return {}
+    rules = [rule for rule in load_rules().rules if rule.subject_type == subject_type]
+    findings = _find_all_subjects(letter_ids, rules, seconds)
+    erasures = find_erasures(list(findings.values()))
+    own_ids = [subject_id, *list_stored_ids(subject_id)]
+    return {pk: _has_other_subject(finding, subject_type, own_ids, erasures) for pk, finding in findings.items()}
+
+
+def _find_all_subjects(
+    letter_ids: Sequence[UUID], rules: Sequence[SubjectRule], seconds: float = math.inf
+) -> dict[UUID, Finding]:
+    """Return a finding for each letter, whose `subjects` include the stored and the masked ones. Never save it."""
+    findings = {finding.letter_id: finding for finding in find_subjects(letter_ids, rules, seconds=seconds)}
     for link in DeadLetterSubject.objects.filter(dead_letter__in=findings):
         findings[link.dead_letter_id].subjects.append(Subject(link.type, link.real_id))
     for finding in findings.values():
         finding.subjects += [Subject(*subject) for subject in finding.masked_subjects]
-    # If a letter matches several erasures, prefer one whose key is still known. Those sort last, and so win below.
-    erasures = sorted(find_erasures(list(findings.values())).items(), key=lambda item: is_verifiable(item[1]))
-    return {letter_id: erasure for (letter_id, _subject), erasure in erasures}
+    return findings
+
+
+def _has_other_subject(
+    finding: Finding, subject_type: str, own_ids: Collection[str], erasures: Mapping[tuple[UUID, Subject], Erasure]
+) -> bool:
+    """Return True if a letter has a subject of this type that is neither in `own_ids` nor known to be erased."""
+    for subject in finding.subjects:
+        if subject.type == subject_type and subject.id not in own_ids:
+            erasure = erasures.get((finding.letter_id, subject))
+            if erasure is None or not is_verifiable(erasure):
+                return True
+    return False

@@ -28,6 +28,8 @@ from deadletters.base.permissions import ADD_LEGAL_HOLD, REVEAL
 from deadletters.base.source_permissions import get_allowed_sources, has_permission
 from deadletters.common.failures.failure import shorten_id
 from deadletters.models import (
+    UNRESOLVED,
+    DeadLetter,
     DeadLetterSubject,
     GroupAlias,
     LegalHold,
@@ -115,7 +117,7 @@ def _find_held_by_masked_subject(findings: Sequence[Finding]) -> set[UUID]:
     return {finding.letter_id for finding in findings if finding.masked_subjects & held_subjects}
 
 
-def purge_erased(letter_ids: Sequence[UUID], sent_at: Mapping[UUID, datetime] | None = None) -> None:
+def purge_erased(letter_ids: Sequence[UUID], sent_at: Mapping[UUID, datetime] | None = None) -> list[UUID]:
     """Delete the newly imported letters that would bring back an erased subject.
 
     These are the letters that failed before one of their subjects was erased. Such a letter is still kept if it is
@@ -123,11 +125,18 @@ def purge_erased(letter_ids: Sequence[UUID], sent_at: Mapping[UUID, datetime] | 
 
     The caller must have called `erased.lock_erasures`. `sent_at` says when each message was sent, by letter id. That
     time is used for the letters whose real failure time is unknown. See `erased.find_erased_letters`.
+
+    Returns:
+        The unresolved letters that were kept for another subject's work. The caller must hold them.
     """
     matches = erased.find_erased_letters(letter_ids, sent_at)
-    erasures = {pk: erasure for pk, erasure in matches.items() if erased.is_verifiable(erasure)}
+    erasures = {pk: match.erasure for pk, match in matches.items() if erased.is_verifiable(match.erasure)}
     if not erasures:
-        return
+        return []
+    shared = DeadLetter.objects.filter(pk__in=[pk for pk in erasures if matches[pk].is_shared])
+    shared_ids = list(shared.filter(recovery_status__in=UNRESOLVED).values_list("pk", flat=True))
+    for pk in shared_ids:
+        del erasures[pk]
     # Each occurrence may have queued a hook message. That message quotes the failure, so it must be deleted too. Get
     # the messages' ids while the occurrences still exist.
     occurrences = Occurrence.objects.filter(dead_letter__in=erasures)
@@ -136,7 +145,8 @@ def purge_erased(letter_ids: Sequence[UUID], sent_at: Mapping[UUID, datetime] | 
     purged = [pk for pk, outcome in purge_unless_held(list(erasures)).items() if outcome == "purged"]
     InboxMessage.objects.filter(pk__in=[message_id for pk, message_id in hooks if pk in purged]).delete()
     entries = ({"dead_letter_id": pk, "after": {"erasure": erasures[pk].pk}} for pk in purged)
-    log.record_many(entries, actor=log.Actor(name="erasure"), action="purge")
+    log.record_many(entries, actor=erased.ACTOR, action="purge")
+    return shared_ids
 
 
 def list_holds(

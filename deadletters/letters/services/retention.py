@@ -271,7 +271,8 @@ def _was_erased(letter_id: UUID) -> bool:
 
     Raises `ValidationError` if that cannot be checked, because the erasure's secret key is no longer in the settings.
     """
-    erasure = erased.find_erased_letters([letter_id]).get(letter_id)
+    match = erased.find_erased_letters([letter_id]).get(letter_id)
+    erasure = match.erasure if match else None
     if erasure and not erased.is_verifiable(erasure):
         message = (
             f"The archive may contain a subject that was erased on {erasure.started_at:%Y-%m-%d}, and the key of that"

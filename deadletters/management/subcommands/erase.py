@@ -89,3 +89,4 @@ def _describe(report: ErasureReport) -> Iterator[str]:
         count_text = "-" if kept.count is None else f"{kept.count:,}"
         yield f"{count_text:>9}  {kept.reason}"
         yield from (f"{'':>9}  {letter_id}" for letter_id in kept.letters)
+        yield from (f"{'':>9}  {example.label}  {example.url}".rstrip() for example in kept.examples)

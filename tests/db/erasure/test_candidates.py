@@ -15,8 +15,8 @@ from tests.support.factories import create_letter
 pytestmark = pytest.mark.django_db
 
 
-def is_candidate(mentions, text):
-    return DeadLetter.objects.filter(mentions.as_filter(Value(text, TextField()))).exists()
+def is_candidate(mentions, text, **options):
+    return DeadLetter.objects.filter(mentions.as_filter(Value(text, TextField()), **options)).exists()
 
 
 @pytest.mark.parametrize(
@@ -33,7 +33,18 @@ def test_every_form_of_the_id_is_a_candidate(subject_id):
     for text in texts:
         assert mentions.are_in(text)
         assert is_candidate(mentions, text), text
+        assert is_candidate(mentions, text, with_bare=True), text
     assert not is_candidate(mentions, "customer 7, order 42")
+
+
+@pytest.mark.parametrize("subject_type", ["customer", "x86"])
+@pytest.mark.parametrize("text", ["42", "see 42.", "{}:42", "{}_42", "q=a%2042", "{}%3A42", r'"a\n42"', "line 7:42"])
+def test_bare_id_is_a_candidate(subject_type, text):
+    create_letter()
+    mentions = Mentions(subject_type, "42")
+
+    assert mentions.has_bare_id(text.format(subject_type))
+    assert is_candidate(mentions, text.format(subject_type), with_bare=True)
 
 
 def test_pattern_is_not_tried_on_a_text_without_the_id(monkeypatch):

@@ -123,7 +123,8 @@ $$;
 --         the letter is skipped.
 --     version is the new subjects_version.
 --     kept_types are the types whose subjects stay even if the rules no longer find them.
---     subjects is an array of {type, id, is_erased}. An erased subject is not added.
+--     subjects is an array of {type, id, is_erased}. An erased subject is added only if the letter is held for its
+--         erasure, so that the next erasure finds the letter.
 -- Returns the number of letters that were not skipped.
 -- Locks: the letters and their search entries. It skips a locked letter instead of waiting.
 CREATE FUNCTION deadletters_write_rule_subjects(p_letters jsonb) RETURNS integer LANGUAGE plpgsql{{by_key}} AS $$
@@ -158,6 +159,7 @@ BEGIN
      CROSS JOIN LATERAL ROWS FROM (
            jsonb_to_recordset(p_letters -> l.id::text -> 'subjects') AS (type text, id text, is_erased boolean)) WITH ORDINALITY n
      WHERE (stored.keys IS NULL OR deadletters_subject_key(n.type, n.id) <> ALL (stored.keys))
-       AND (NOT n.is_erased OR deadletters_is_subject_held(n.type, n.id));
+       AND (NOT n.is_erased OR deadletters_is_subject_held(n.type, n.id)
+            OR (SELECT d.hold_reason FROM wh_dead_letters d WHERE d.dead_letter_id = l.id) = 'erased');
     RETURN cardinality(v_ids);
 END $$;

@@ -45,11 +45,12 @@ CREATE TRIGGER deadletters_item_transitions AFTER UPDATE OF state ON deadletters
 -- status and reason. Either reason can be NULL. If both are set, the one that comes first in HoldReason wins.
 --
 -- A recovering letter is different. It remembers p_old only so that it can be held again if the recovery is cancelled,
--- so p_new replaces p_old. The exception is 'restored' (from a database backup), because no outcome tells what happened
--- after the backup was made. And 'noted' becomes 'inspect', because nobody had read that note when the recovery began.
+-- so p_new replaces p_old. One exception is 'restored' (from a database backup), because no outcome tells what happened
+-- after the backup was made. The other is 'erased', because the letter still has the erased subject's data. And 'noted'
+-- becomes 'inspect', because nobody had read that note when the recovery began.
 CREATE FUNCTION deadletters_merge_holds(p_status integer, p_old text, p_new text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE WHEN p_old = 'noted' THEN 'inspect'
-                WHEN p_status = {{RecoveryStatus.RECOVERING}} AND p_old <> 'restored' THEN p_new
+                WHEN p_status = {{RecoveryStatus.RECOVERING}} AND p_old NOT IN ('restored', 'erased') THEN p_new
                 WHEN array_position({{hold_reasons}}, p_old) < array_position({{hold_reasons}}, p_new) THEN p_old
                 ELSE coalesce(p_new, p_old) END
 $$;
