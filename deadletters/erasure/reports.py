@@ -219,16 +219,18 @@ class ErasureReport:
         return ERASURE.serialize(self)
 
 
-def classify(letters: QuerySet[DeadLetter], is_shared: Q, *, unblock_streams: bool) -> QuerySet[Any]:
+def classify(letters: QuerySet[DeadLetter], is_shared: Q | None = None, *, unblock_streams: bool) -> QuerySet[Any]:
     """Annotate each letter with a `code`: "purgeable" if it can be deleted, or else the reason why it is kept.
 
-    The codes are the keys of `KEPT_LETTERS`. They predict what the erasure would do with each letter.
+    The codes are the keys of `KEPT_LETTERS`. They predict what `purge_letters` would do with each letter. An erasure
+    also keeps the letters that match `is_shared`.
     """
     rules = [When(recovery_status=RecoveryStatus.RECOVERING, then=Value("recovering"))]
     if LegalHold.objects.filter(lifted_at=None).exists():
         rules.append(When(IS_LEGALLY_HELD, then=Value("legal_hold")))
         rules.append(When(IS_POSSIBLY_HELD, then=Value("rules_pending")))
-    rules.append(When(is_shared, then=Value("shared")))
+    if is_shared is not None:
+        rules.append(When(is_shared, then=Value("shared")))
     if not unblock_streams:
         # A letter blocks a stream if it has a `StreamBlock`, or if the stream names it in `held_by`. The stream's later
         # messages then wait for the letter.

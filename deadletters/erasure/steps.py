@@ -318,7 +318,8 @@ class Steps:
         text = join_columns(rows.model)
         room = self._count_bare_room(rows.model)
         candidates = rows.filter(self.mentions.as_filter(text, with_bare=room > 0))
-        keys, bare_keys = set(), set()
+        keys: set[object] = set()
+        bare_keys: set[Any] = set()
         for row_text, row_key in candidates.values_list(text, key).iterator(chunk_size=20):
             if self.mentions.are_in(row_text):
                 keys.add(row_key)
