@@ -2,12 +2,15 @@
 
 A bulk action adds one note to many letters, and a group that is split passes its notes on to the new group. These
 *copies* have the same author, time and text.
+
+A note may hold letters. Deleting it ends that hold only if the user asks for it, because a policy may then send them.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
+from uuid import UUID
 
 from django.core.exceptions import PermissionDenied, ValidationError
 from django.db import transaction
@@ -16,9 +19,11 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.audit.log import Actor
-from deadletters.base.permissions import ADD_NOTE, PURGE
+from deadletters.base.permissions import ADD_NOTE, PURGE, RECOVER
 from deadletters.base.source_permissions import get_allowed_sources, has_permission
-from deadletters.models import DeadLetter, Note, OperatorAction
+from deadletters.letters.services import note_holds
+from deadletters.letters.services.note_holds import NotesBehindHold
+from deadletters.models import DeadLetter, Disposition, Note, OperatorAction
 from deadletters.notes.services import authorize_subject_note, select_group_letters
 from deadletters.subjects.holds import exclude_protected_notes
 from deadletters.subjects.queries import get_subject_key, list_subject_queues, select_subject_letters
@@ -38,16 +43,26 @@ class Deletion:
         note_ids: The note and those of its copies that are deleted with it.
         held_count: The copies that stay because of a legal hold.
         forbidden_count: The copies that stay because the user's permissions do not cover their sources.
+        holds: The letters that the deleted notes hold, by letter ID.
+        undoable: Those whose hold the user may undo, because it has no other note and nothing has happened since.
+        releasable_count: How many of those have no other hold either.
     """
 
     actor: Actor
     note_ids: Sequence[int]
     held_count: int
     forbidden_count: int
+    holds: Mapping[UUID, NotesBehindHold]
+    undoable: Mapping[UUID, NotesBehindHold]
+    releasable_count: int
 
     @property
     def copy_count(self) -> int:
         return len(self.note_ids) - 1
+
+    @property
+    def unreleasable_count(self) -> int:
+        return len(self.holds) - self.releasable_count
 
 
 def plan_deletion(note: Note, user: Any, subject: Subject | None = None) -> Deletion:
@@ -72,7 +87,15 @@ def plan_deletion(note: Note, user: Any, subject: Subject | None = None) -> Dele
         if not copies.filter(pk=note.pk).exists():
             raise Note.DoesNotExist
         raise ValidationError(_("This note cannot be deleted while a legal hold may cover it."), code="legal_hold")
+    holds = _find_holds(note, note_ids)
+    undoable = _select_undoable(holds, note_ids, user, is_author=note.author == actor.name)
+    releasable = DeadLetter.objects.filter(
+        pk__in=[pk for pk, hold in undoable.items() if not hold.reason_without_notes]
+    )
     return Deletion(
+        holds=holds,
+        undoable=undoable,
+        releasable_count=releasable.exclude(operator_disposition=Disposition.HOLD_INDEFINITELY).count(),
         actor=actor,
         note_ids=note_ids,
         held_count=len(permitted_ids) - len(note_ids),
@@ -80,9 +103,40 @@ def plan_deletion(note: Note, user: Any, subject: Subject | None = None) -> Dele
     )
 
 
+def _find_holds(note: Note, note_ids: Sequence[int]) -> dict[UUID, NotesBehindHold]:
+    """Return the letters that a note and its copies hold, or may hold if the audit log does not identify the note."""
+    # The audit entries also lead to the older letters of a scheduled call, which have no copy of the note.
+    entries = log.select_entries(note_holds.AUDIT_ACTION).filter(at__gte=note.written_at)
+    letter_ids = set(entries.filter(fixed_after__note_id__in=note_ids).values_list("dead_letter_id", flat=True))
+    letter_ids.update(Note.objects.filter(pk__in=note_ids).values_list("dead_letter", flat=True))
+    if note.subject_key:
+        held = select_subject_letters(note.subject_key).filter(hold_reason__in=note_holds.NOTE_REASONS)
+        letter_ids.update(held.values_list("pk", flat=True))
+    holds = note_holds.find_note_holds(DeadLetter.objects.filter(pk__in=letter_ids))
+    deleted_ids = {*note_ids, None}
+    return {letter_id: hold for letter_id, hold in holds.items() if hold.note_ids & deleted_ids}
+
+
+def _select_undoable(
+    holds: Mapping[UUID, NotesBehindHold], note_ids: Sequence[int], user: Any, *, is_author: bool
+) -> dict[UUID, NotesBehindHold]:
+    """Keep the holds that a user may undo. The author of a note needs only the permission with which they placed it."""
+    deleted_ids = set(note_ids)
+    undoable = {}
+    for permission in (RECOVER, ADD_NOTE) if is_author else (RECOVER,):
+        letters = DeadLetter.objects.filter(get_allowed_sources(user, permission).as_filter(), pk__in=holds)
+        for letter_id in letters.values_list("pk", flat=True):
+            hold = holds[letter_id]
+            if hold.note_ids <= deleted_ids and hold.reason_without_notes not in note_holds.NOTE_REASONS:
+                undoable[letter_id] = hold
+    return undoable
+
+
 @transaction.atomic
-def delete_note(note: Note, user: Any, subject: Subject | None = None) -> Deletion:
+def delete_note(note: Note, user: Any, subject: Subject | None = None, *, release: bool = False) -> Deletion:
     """Delete a note, and those of its copies that the user may delete and no legal hold protects.
+
+    With `release`, also undo the holds in `Deletion.undoable`.
 
     Raises:
         PermissionDenied: The user is not the author with permission to add a note there, and may not purge there.
@@ -96,7 +150,9 @@ def delete_note(note: Note, user: Any, subject: Subject | None = None) -> Deleti
     notes = Note.objects.filter(pk__in=deletion.note_ids)
     # Lock the letters before their notes, as a purge does.
     letter_ids = list(notes.exclude(dead_letter=None).values_list("dead_letter", flat=True))
-    list(DeadLetter.objects.filter(pk__in=letter_ids).locked().values_list("pk"))
+    list(DeadLetter.objects.filter(pk__in=[*letter_ids, *deletion.holds]).locked().values_list("pk"))
+    if deletion.holds:  # Another note may have held them while this transaction waited for the locks.
+        deletion = plan_deletion(note, user, subject)
     locked = list(notes.order_by("pk").select_for_update().only("dead_letter", "group"))
     if note not in locked:
         raise Note.DoesNotExist
@@ -111,7 +167,14 @@ def delete_note(note: Note, user: Any, subject: Subject | None = None) -> Deleti
         }
         for copy in locked
     ]
+    # `find_note_holds` needs an entry on each letter that the note holds, even if the note was written elsewhere.
+    deleted_ids, noted_ids = set(deletion.note_ids), set(letter_ids)
+    for letter_id, hold in deletion.holds.items():
+        for note_id in () if letter_id in noted_ids else hold.note_ids & deleted_ids:
+            entries.append({"dead_letter_id": letter_id, "before": {"note_id": note_id, "author": note.author}})
     log.record_many(entries, actor=deletion.actor, action="delete_note")
+    if release:
+        note_holds.undo_note_holds(deletion.undoable, deletion.actor)
     return deletion
 
 

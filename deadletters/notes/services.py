@@ -27,7 +27,7 @@ from deadletters.base.source_permissions import (
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.search_index import get_note_index
 from deadletters.letters.services import bulk
-from deadletters.letters.services.inspection import NoteHold, hold_after_note
+from deadletters.letters.services.inspection import NoteHold, hold_for_note, record_note_hold
 from deadletters.models import UNRESOLVED, DeadLetter, DeadLetterSubject, FailureGroup, GroupFingerprint, Note
 from deadletters.subjects.queries import get_subject_key, list_subject_queues, select_links, select_subject_letters
 from queues.db import execute
@@ -102,8 +102,10 @@ def add_note_and_hold(*, text: str, user: Any, dead_letter_id: UUID) -> tuple[No
     The permission to add notes is enough, because a hold delays work and cannot lose it.
     """
     actor = authorize_letter(user, ACTIONS["note"].permission, dead_letter_id)
-    hold = hold_after_note([dead_letter_id], actor)
-    return add_note(text=text, user=user, dead_letter_id=dead_letter_id), hold
+    hold = hold_for_note([dead_letter_id])
+    note = add_note(text=text, user=user, dead_letter_id=dead_letter_id)
+    record_note_hold(hold, {dead_letter_id: note.pk}, actor)
+    return note, hold
 
 
 @transaction.atomic
@@ -126,8 +128,10 @@ def add_subject_note_and_hold(*, subject_type: str, subject_id: str, text: str, 
     hold = NoteHold(forbidden=0 if sources.is_all else letters.exclude(sources.as_filter()).count())
     # Hold first: a purge also locks a letter before the row that links it to the subject.
     for batch in batched(letter_ids, bulk.BATCH_ROWS):
-        hold += hold_after_note(batch, actor)
-    return add_subject_note(subject_type=subject_type, subject_id=subject_id, text=text, user=user), hold
+        hold += hold_for_note(batch)
+    note = add_subject_note(subject_type=subject_type, subject_id=subject_id, text=text, user=user)
+    record_note_hold(hold, dict.fromkeys(letter_ids, note.pk), actor)
+    return note, hold
 
 
 def authorize_subject_note(user: Any, subject_type: str, subject_id: str) -> Actor:

@@ -13,7 +13,7 @@ from django.db.models.functions import Now
 from deadletters.audit import log
 from deadletters.audit.log import Actor
 from deadletters.letters.services.inspection import hold_for_inspection
-from deadletters.models import DeadLetter, Disposition, ItemState, RecoveryItem
+from deadletters.models import DeadLetter, Disposition, HoldReason, ItemState, RecoveryItem
 from deadletters.models.run_reasons import ItemReason
 from deadletters.recovery.queries.notes import NOTED_ITEMS_SQL
 from queues.db import fetch_all
@@ -40,10 +40,11 @@ def skip_and_hold(run_id: UUID, actor: Actor, reason: str) -> int:
 def _hold_letters(letter_ids: Sequence[UUID], actor: Actor, reason: str) -> None:
     """Hold unresolved letters for inspection, cancel their automatic recoveries, and audit both."""
     held_ids, cancellation = hold_for_inspection(letter_ids)
-    # A recovery that could not be cancelled will still get an outcome, which would clear the hold `INSPECT`. Its letter
-    # therefore gets `HOLD_INDEFINITELY`, which lasts until an operator releases it.
+    # A recovery that could not be cancelled will still get an outcome, which would clear the hold `INSPECT`.
     too_late = DeadLetter.objects.filter(pk__in=cancellation.too_late)
-    too_late.update(operator_disposition=Disposition.HOLD_INDEFINITELY, held_by_group=None)
+    too_late.update(
+        operator_disposition=Disposition.HOLD_INDEFINITELY, held_by_group=None, hold_reason=HoldReason.NOTED
+    )
 
     entries = []
     for letter_id in [*held_ids, *cancellation.too_late]:

@@ -10,12 +10,13 @@ from django.shortcuts import redirect, render
 from django.urls import reverse
 from django.utils import timezone
 from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
 from django.views.decorators.http import require_http_methods
 
 from deadletters.base import permissions
 from deadletters.base.exceptions import error_message
 from deadletters.models import Note
-from deadletters.notes.deletion import Subject, delete_note, plan_deletion
+from deadletters.notes.deletion import Deletion, Subject, delete_note, plan_deletion
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import ERROR_TEMPLATE, error_response
 from deadletters.web.common.http import get_referring_page
@@ -29,11 +30,14 @@ from deadletters.web.subjects.params import build_subject_url, get_subject_or_40
 def delete(request: HttpRequest, note_id: int) -> HttpResponse:
     """Ask for confirmation, and then delete a note. For a note on a subject, the query string names the subject."""
     subject = get_subject_or_404(request) if request.GET else None
-    apply = delete_note if request.method == "POST" else plan_deletion
+    release = bool(request.POST.get("release"))
     try:
         note = Note.objects.get(pk=note_id)
         page_url = _get_page_url(note, subject)
-        deletion = apply(note, request.user, subject)
+        if request.method == "POST":
+            deletion = delete_note(note, request.user, subject, release=release)
+        else:
+            deletion = plan_deletion(note, request.user, subject)
     except Note.DoesNotExist:
         message = _("It has already been deleted, or the link is incomplete. Nothing was changed.")
         back_url = get_referring_page(request)
@@ -45,11 +49,28 @@ def delete(request: HttpRequest, note_id: int) -> HttpResponse:
     if request.method != "POST":
         context = {"note": note, "deletion": deletion, "page_url": page_url, "now": timezone.now()}
         return render(request, "deadletters/notes/delete.html", context)
-    if kept_count := deletion.held_count + deletion.forbidden_count:
-        messages.warning(request, _("Note deleted. Copies that stay: %(count)s.") % {"count": f"{kept_count:,}"})
-    else:
-        messages.success(request, _("Note deleted."))
+    _report_deletion(request, deletion, released_count=deletion.releasable_count if release else 0)
     return redirect(page_url)
+
+
+def _report_deletion(request: HttpRequest, deletion: Deletion, *, released_count: int) -> None:
+    """Say what was deleted and released, and what remains."""
+    sentences = [_("Note deleted.")]
+    if released_count:
+        text = ngettext("Released %(count)s letter.", "Released %(count)s letters.", released_count)
+        sentences.append(text % {"count": f"{released_count:,}"})
+    if kept_count := deletion.held_count + deletion.forbidden_count:
+        sentences.append(_("Copies that stay: %(count)s.") % {"count": f"{kept_count:,}"})
+    if held_count := len(deletion.holds) - released_count:
+        text = ngettext(
+            "%(count)s letter stays held. An Operator can release it.",
+            "%(count)s letters stay held. An Operator can release them.",
+            held_count,
+        )
+        sentences.append(text % {"count": f"{held_count:,}"})
+    messages.add_message(
+        request, messages.WARNING if kept_count or held_count else messages.SUCCESS, " ".join(sentences)
+    )
 
 
 def _get_page_url(note: Note, subject: Subject | None) -> str:

@@ -16,7 +16,7 @@ from uuid import UUID
 
 from django.core.exceptions import ValidationError
 from django.db import transaction
-from django.db.models import QuerySet
+from django.db.models import Max, QuerySet
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
@@ -32,7 +32,8 @@ from deadletters.letters.forms import LetterTriageForm
 from deadletters.letters.queries import listing
 from deadletters.letters.search_index import get_note_index
 from deadletters.letters.services.changes import ChangeSet
-from deadletters.letters.services.inspection import NoteHold, hold_after_note
+from deadletters.letters.services.inspection import NoteHold, hold_for_note, record_note_hold
+from deadletters.letters.services.note_holds import end_operator_holds, find_note_holds
 from deadletters.letters.services.triage import find_refused_retries, get_action, record_changes, save_values
 from deadletters.lifecycle.transitions import Cancellation
 from deadletters.models import DeadLetter, Note
@@ -54,6 +55,7 @@ class BulkResult:
         changes: The changes, by letter ID. A letter that needed no change is left out.
         unchanged_ids: The letters that needed no change.
         refused: The letters whose status or warnings do not allow the action.
+        noted_ids: The letters that were skipped because a note holds them.
         skipped: The number of skipped letters for each reason. The keys are translated labels.
         started_at: The database time at which the request began.
         cancellation: The recoveries that were cancelled, and those that could no longer be cancelled.
@@ -63,6 +65,7 @@ class BulkResult:
     changes: Mapping[UUID, ChangeSet] = field(default_factory=dict)
     unchanged_ids: Sequence[UUID] = ()
     refused: Sequence[DeadLetter] = ()
+    noted_ids: Sequence[UUID] = ()
     skipped: Mapping[str, int] = field(default_factory=dict)
     started_at: datetime | None = None
     cancellation: Cancellation = field(default_factory=Cancellation)
@@ -85,6 +88,13 @@ def adds_recovering(scope: Letters | Matching, action: Action) -> bool:
     recovering since the operator saw the list. Including those letters lets the action cancel their recoveries.
     """
     return action.cancels_recovery and isinstance(scope, Matching) and scope.filters.status == "open"
+
+
+def find_noted(ids: Sequence[UUID], action: Action) -> set[UUID]:
+    """Return the IDs of the letters on which `action` would end the hold of a note."""
+    if "hold_reason" not in action.values:
+        return set()
+    return set(find_note_holds(DeadLetter.objects.filter(pk__in=ids)))
 
 
 def resolve_selection(scope: Letters | Matching, *, now: datetime, with_recovering: bool = False) -> Sequence[UUID]:
@@ -126,6 +136,7 @@ def bulk_triage(
     reason: str = "",
     description: str,
     hold_noted: bool = False,
+    is_by_filter: bool = False,
 ) -> BulkResult:
     """Apply one action to many letters.
 
@@ -141,6 +152,8 @@ def bulk_triage(
         reason: A comment for the audit log. It is required if the action has `needs_reason`.
         description: The selection as it was shown to the user, for the audit log.
         hold_noted: A note also holds its letters for inspection.
+        is_by_filter: A filter has selected the letters, so the user may not have read their notes. A letter that a
+            note holds then stays held, and only an operator's hold on it ends.
 
     Raises:
         PermissionDenied: The user lacks the permission, or has it for none of the letters.
@@ -164,6 +177,7 @@ def bulk_triage(
     all_changes: dict[UUID, ChangeSet] = {}
     unchanged_ids: list[UUID] = []
     refused_letters: list[DeadLetter] = []
+    all_noted_ids: list[UUID] = []
     skipped = Counter[str]()
     started_at = database_now()
     request = {"action": action, "selected": len(letter_ids), "scope": mask_text(make_storable(description))}
@@ -179,9 +193,12 @@ def bulk_triage(
             allowed = [letter for letter in letters if not rule.get_obstacle(letter)]
             refused = find_refused_retries(allowed, values)
             allowed = [letter for letter in allowed if letter.pk not in refused]
+            noted_ids = find_noted([letter.pk for letter in allowed], rule) if is_by_filter else set()
+            end_operator_holds((letter for letter in allowed if letter.pk in noted_ids), actor, reason)
+            allowed = [letter for letter in allowed if letter.pk not in noted_ids]
             if note:
                 changed = _add_notes(allowed, note, actor, reason, started_at)
-                note_hold += _hold_noted(allowed, actor, is_wanted=hold_noted)
+                note_hold += _hold_noted(allowed, note, actor, is_wanted=hold_noted)
             else:
                 changed = save_values(allowed, values, actor, reason)
             batch_cancellations = (change.cancellation for change in changed.values())
@@ -193,13 +210,15 @@ def bulk_triage(
                 log.record(actor=actor, action="bulk_triage_start", after=request, reason=reason)
         allowed_ids = {letter.pk for letter in allowed}
         unchanged_ids += allowed_ids - changed.keys()
-        refused_letters += [letter for letter in letters if letter.pk not in allowed_ids]
+        refused_letters += [letter for letter in letters if letter.pk not in allowed_ids and letter.pk not in noted_ids]
+        all_noted_ids += noted_ids
         # Count the skipped letters by reason. Adding counters drops the reasons whose count is zero.
         obstacles = [rule.get_obstacle(letter) for letter in letters]
         skipped += Counter(obstacle for obstacle in obstacles if obstacle)
         skipped += Counter(
             {
                 _("with warnings"): len(refused),
+                _("held by a note"): len(noted_ids),
                 _("of sources that your permission does not cover"): forbidden_count,
                 _("already up to date"): len(allowed) - len(changed),
                 _("gone"): len(batch) - len(letters) - forbidden_count,
@@ -209,6 +228,7 @@ def bulk_triage(
         changes=all_changes,
         unchanged_ids=unchanged_ids,
         refused=refused_letters,
+        noted_ids=all_noted_ids,
         skipped=dict(skipped),
         started_at=started_at,
         cancellation=cancellation,
@@ -258,8 +278,14 @@ def triage_unresolved(
     return changed_count
 
 
-def _hold_noted(letters: Sequence[DeadLetter], actor: Actor, *, is_wanted: bool) -> NoteHold:
-    return hold_after_note([letter.pk for letter in letters], actor) if is_wanted else NoteHold()
+def _hold_noted(letters: Sequence[DeadLetter], text: str, actor: Actor, *, is_wanted: bool) -> NoteHold:
+    """Hold letters to which the actor has just added the note `text`."""
+    if not is_wanted:
+        return NoteHold()
+    hold = hold_for_note([letter.pk for letter in letters])
+    notes = Note.objects.filter(dead_letter__in=letters, author=actor.name, text=text)
+    record_note_hold(hold, dict(notes.values_list("dead_letter").annotate(Max("pk"))), actor)
+    return hold
 
 
 def _add_notes(

@@ -76,10 +76,11 @@ def handle_action(context: Context, *, action: Action) -> int:
     """Apply a triage action, such as Hold, to the selected letters, and print one result for each.
 
     An error for one letter does not stop the others, but makes the command fail. A letter that needs no change counts
-    as a success.
+    as a success, and so does a letter that a filter skips because a note holds it.
     """
     authorize_ignoring_limits(context.user, action.permission)
-    if action.undo and (filters := get_selection_filter(context.options)) is not None:
+    filters = get_selection_filter(context.options) if action.undo else None
+    if filters is not None:
         ids = _confirm_matching(context, action, filters)
         description = filters.describe()
     else:
@@ -88,11 +89,15 @@ def handle_action(context: Context, *, action: Action) -> int:
 
     exit_code = SUCCESS
     for batch in batched(ids, bulk.MAX_LETTERS):
-        changes, errors = _apply_action(context, action, batch, description)
+        changes, errors, noted_ids = _apply_action(
+            context, action, batch, description, is_by_filter=filters is not None
+        )
         for letter_id in batch:
             changed = changes.get(letter_id, services.ChangeSet())
-            success = letter_id in changes
-            if success:
+            success = letter_id in changes or letter_id in noted_ids
+            if letter_id in noted_ids:
+                message = "skipped: held by a note"
+            elif success:
                 message = "updated" if changed else "unchanged"
             else:
                 message, exit_code = errors.get(letter_id, "not found"), FAILURE
@@ -121,14 +126,21 @@ def _confirm_matching(context: Context, action: Action, filters: LetterFilter) -
     permitted = [queryset.filter(sources.as_filter()) for queryset in candidates]
     if action.unblocks_stream and (released := find_released_messages(*permitted)):
         context.write_message(released.describe_with_urls())
-    context.confirm(f"{action.label} {len(ids):,} dead letter{pluralize(len(ids))}?")
+    noted_count = sum(len(bulk.find_noted(batch, action)) for batch in batched(ids, bulk.MAX_LETTERS))
+    if noted_count:
+        context.write_message(f"Skipping {noted_count:,} held by a note. Read the notes, and then release them by ID.")
+    count = len(ids) - noted_count
+    context.confirm(f"{action.label} {count:,} dead letter{pluralize(count)}?")
     return ids
 
 
 def _apply_action(
-    context: Context, action: Action, ids: Sequence[UUID], description: str
-) -> tuple[dict[UUID, services.ChangeSet], dict[UUID, str]]:
-    """Apply an action, and return (changes, error messages) by letter ID. A letter that does not exist has neither."""
+    context: Context, action: Action, ids: Sequence[UUID], description: str, *, is_by_filter: bool
+) -> tuple[dict[UUID, services.ChangeSet], dict[UUID, str], set[UUID]]:
+    """Apply an action. Return the changes and the error messages by letter ID, and the letters skipped for a note.
+
+    A letter that does not exist is in none of them.
+    """
     errors = {}
     sources = get_allowed_sources(context.user, action.permission)
     if not sources.is_all:
@@ -140,16 +152,21 @@ def _apply_action(
     released = find_released_by_letter(ids) if action.unblocks_stream else {}
     try:
         result = services.bulk_triage(
-            user=context.user, ids=ids, action=action.name, reason=context.options.comment, description=description
+            user=context.user,
+            ids=ids,
+            action=action.name,
+            reason=context.options.comment,
+            description=description,
+            is_by_filter=is_by_filter,
         )
     except ValidationError as exc:
-        return {}, errors | dict.fromkeys(ids, _describe_error(exc))
+        return {}, errors | dict.fromkeys(ids, _describe_error(exc)), set()
     for letter in result.refused:
         errors[letter.pk] = action.describe_obstacle(letter) or explain_refused_retry(letter)
     changes = dict.fromkeys(result.unchanged_ids, services.ChangeSet()) | dict(result.changes)
     for letter_id in changes.keys() & released.keys():
         changes[letter_id] = replace(changes[letter_id], released=released[letter_id])
-    return changes, errors
+    return changes, errors, set(result.noted_ids)
 
 
 def handle_note(context: Context) -> int:

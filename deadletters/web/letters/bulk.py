@@ -38,6 +38,7 @@ from deadletters.letters.forms import LetterTriageForm
 from deadletters.letters.queries.released import find_released_messages
 from deadletters.letters.queries.rows import get_newest_rows
 from deadletters.letters.services import bulk
+from deadletters.letters.services.note_holds import has_operator_hold
 from deadletters.lifecycle.rules import RECOVERING
 from deadletters.models import DeadLetter
 from deadletters.web.common.decorators import require_permission
@@ -66,6 +67,7 @@ class SelectionForm(forms.Form):
 
     Attributes:
         submitted_scope: The selected IDs (`Letters`) or the filter (`Matching`), for display and for the audit log.
+        is_by_filter: True if that is a filter.
         ids: The IDs of the selected letters.
         list_filter: The filter and cursor of the list page to which the user returns.
         with_recovering: True if a filter for open letters was widened to include recovering letters. That is done for
@@ -91,6 +93,7 @@ class SelectionForm(forms.Form):
         self.list_filter = parse_list_filter(self.params)
         scope = parse_selection(self.params)
         self.submitted_scope = scope
+        self.is_by_filter = isinstance(scope, Matching)
         now = database_now()
         if isinstance(scope, Matching):
             # Make two copies of the filter: `submitted_scope` to describe the selection, and `scope` to find its
@@ -133,6 +136,7 @@ class ConfirmationForm(ActionForm):
 
     Attributes:
         applicable: The number of letters to which the action applies now.
+        noted: The letters on which the action would end the hold of a note. A selection by filter skips them.
         count: A hidden field with the value of `applicable` when the page was shown.
         digest: A hidden field with a hash of the letters' state when the page was shown.
     """
@@ -143,14 +147,19 @@ class ConfirmationForm(ActionForm):
     reason = ReasonField()
     typed_count = forms.CharField(widget=forms.TextInput(attrs={"inputmode": "numeric", "autocomplete": "off"}))
 
-    def __init__(self, data: QueryDict | None = None, *, action: Action, letters: Sequence[DeadLetter]) -> None:
-        self.applicable = sum(1 for letter in letters if action.applies_to(letter))
+    def __init__(
+        self, data: QueryDict | None = None, *, action: Action, letters: Sequence[DeadLetter], is_by_filter: bool
+    ) -> None:
+        applicable = [letter for letter in letters if action.applies_to(letter)]
+        noted_ids = bulk.find_noted([letter.pk for letter in applicable], action)
+        self.noted = [letter for letter in applicable if letter.pk in noted_ids]
+        self.applicable = len(applicable) - len(noted_ids) if is_by_filter else len(applicable)
         super().__init__(data, initial={"digest": get_action_digest(action, letters), "count": self.applicable})
         # `released` describes the queued messages that will run once the action unblocks their streams. Their types go
         # into the digest, so a change in them is a conflict.
         self.released = None
         if action.unblocks_stream:
-            ids = [letter.pk for letter in letters if action.applies_to(letter)]
+            ids = [letter.pk for letter in applicable]
             self.released = find_released_messages(DeadLetter.objects.filter(pk__in=ids))
         if self.released:
             self.initial["digest"] = get_digest([self.initial["digest"], self.released.type_names])
@@ -206,7 +215,7 @@ def confirm(request: HttpRequest) -> HttpResponse:
     action = selection.cleaned_data["action"]
     selection.authorize(request.user)
     letters = _get_letters(selection)
-    form = ConfirmationForm(action=action, letters=letters)
+    form = ConfirmationForm(action=action, letters=letters, is_by_filter=selection.is_by_filter)
     return _render_confirmation(request, selection, form, letters)
 
 
@@ -221,7 +230,7 @@ def apply(request: HttpRequest) -> HttpResponse:
     selection.authorize(request.user)
     # The locks keep the letters unchanged between the comparison and the update.
     letters = _get_letters(selection, lock=True)
-    form = ConfirmationForm(request.POST, action=action, letters=letters)
+    form = ConfirmationForm(request.POST, action=action, letters=letters, is_by_filter=selection.is_by_filter)
     if not form.is_valid():
         return _render_confirmation(request, selection, form, letters)
 
@@ -236,6 +245,7 @@ def apply(request: HttpRequest) -> HttpResponse:
             reason=form.cleaned_data.get("reason", ""),
             description=description,
             hold_noted=not request.POST.get("note_only"),
+            is_by_filter=selection.is_by_filter,
         )
     except ValidationError as exc:
         form.add_service_error(exc)
@@ -280,7 +290,8 @@ def _render_confirmation(
         "growth": measure_growth(request, selection.submitted_scope),
         "filter_objects": get_filter_objects(filters) if filters else None,
         "total": len(letters),
-        "skipped": len(letters) - form.applicable - obstacle_counts.total(),
+        "skipped": sum(not action.applies_to(letter) for letter in letters) - obstacle_counts.total(),
+        "has_effect": form.applicable or any(map(has_operator_hold, form.noted)),
         "restrictions": obstacle_counts.most_common(),
         "statuses": dict(statuses),
         # The number of recoveries that the action will try to cancel.
@@ -328,7 +339,7 @@ def _add_result_message(request: HttpRequest, selection: SelectionForm, result: 
         context["undo_label"] = BULK_ACTIONS[action.undo].label
     html = render_to_string("deadletters/letters/_bulk_message.html", context)
     is_complete = result.count and not result.cancellation.too_late and result.note_hold.is_complete
-    level = messages.SUCCESS if is_complete else messages.WARNING
+    level = messages.SUCCESS if is_complete and not result.noted_ids else messages.WARNING
     messages.add_message(request, level, html)
 
 
