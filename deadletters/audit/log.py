@@ -50,7 +50,7 @@ ACCOUNT_ACTIONS = (*ACCESS_ACTIONS, "account_", "source_rotate", "source_revoke"
 """Prefixes of the actions that only users with the `audit_accounts` permission see."""
 
 FIXED_KEYS = frozenset(
-    {"action", "format", "kind", "method", "outcome", "queue", "source", "state"}
+    {"action", "format", "hold_reason", "kind", "method", "outcome", "queue", "source", "state"}
     | {"dead_lettered_at", "lifted_at", "muted_until", "placed_at", "scheduled_for", "until"}
 )
 """The keys of `before` and `after` that hold codes and times. The text under any other key can be erased."""

@@ -31,7 +31,7 @@ from queues.db import execute
 from queues.masking.text import mask_text
 
 Subject = tuple[str, str]
-"""A subject's type and ID. A note stores only their hash, so the caller passes them for a note on a subject."""
+"""A subject's type and ID. A note may store only their hash, so the caller passes them for a note on a subject."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -112,7 +112,7 @@ def _find_holds(note: Note, note_ids: Sequence[int]) -> dict[UUID, NotesBehindHo
     if note.subject_key:
         held = select_subject_letters(note.subject_key).filter(hold_reason__in=note_holds.NOTE_REASONS)
         letter_ids.update(held.values_list("pk", flat=True))
-    holds = note_holds.find_note_holds(DeadLetter.objects.filter(pk__in=letter_ids))
+    holds = note_holds.find_note_holds(DeadLetter.objects.filter(pk__in=[pk for pk in letter_ids if pk]))
     deleted_ids = {*note_ids, None}
     return {letter_id: hold for letter_id, hold in holds.items() if hold.note_ids & deleted_ids}
 

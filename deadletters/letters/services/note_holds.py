@@ -101,8 +101,7 @@ def _add_note(hold: NotesBehindHold | None, entry: OperatorAction) -> NotesBehin
 def undo_note_holds(holds: Mapping[UUID, NotesBehindHold], actor: Actor) -> None:
     """Give locked letters the hold that they would have without their notes, if any, and audit that."""
     letters = DeadLetter.objects.filter(pk__in=holds)
-    states = letters.values("pk", "recovery_status", "hold_reason")
-    states_before = {state.pop("pk"): state for state in states.all()}  # type: ignore[misc]
+    letters_before = letters.only("recovery_status", "hold_reason").in_bulk()
     for reason in {hold.reason_without_notes for hold in holds.values()}:
         same_reason = letters.filter(pk__in=[pk for pk, hold in holds.items() if hold.reason_without_notes == reason])
         same_reason.update(hold_reason=reason)
@@ -111,11 +110,10 @@ def undo_note_holds(holds: Mapping[UUID, NotesBehindHold], actor: Actor) -> None
             same_reason.filter(recovery_status=HELD).values_list("pk", flat=True),
             Event.HOLD if reason else Event.RELEASE,
         )
-    changes = {}
-    for state in states.all():
-        before = states_before[state["pk"]]
-        after = {name: value for name, value in state.items() if name in before and value != before[name]}
-        changes[state["pk"]] = ChangeSet(before={name: before[name] for name in after}, after=after)
+    changes = {
+        pk: ChangeSet.compare(letters_before[pk], {"recovery_status": status, "hold_reason": reason})
+        for pk, status, reason in letters.values_list("pk", "recovery_status", "hold_reason")
+    }
     record_changes("triage", changes, actor, "")
 
 

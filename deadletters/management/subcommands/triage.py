@@ -94,17 +94,23 @@ def handle_action(context: Context, *, action: Action) -> int:
         )
         for letter_id in batch:
             changed = changes.get(letter_id, services.ChangeSet())
-            success = letter_id in changes or letter_id in noted_ids
             if letter_id in noted_ids:
-                message = "skipped: held by a note"
-            elif success:
-                message = "updated" if changed else "unchanged"
+                _write_outcome(context, letter_id, changed, "skipped: held by a note")
+            elif letter_id in changes:
+                _write_outcome(context, letter_id, changed)
             else:
-                message, exit_code = errors.get(letter_id, "not found"), FAILURE
-            result = {"dead_letter_id": str(letter_id), "success": success, "message": message}
-            text = f"{letter_id}  {message}  {changed.cancellation.describe()}".rstrip()
-            context.write_result({**result, **changed.cancellation.as_json()}, text, changed.released)
+                _write_outcome(context, letter_id, changed, errors.get(letter_id, "not found"), success=False)
+                exit_code = FAILURE
     return exit_code
+
+
+def _write_outcome(
+    context: Context, letter_id: UUID, changed: services.ChangeSet, message: str = "", *, success: bool = True
+) -> None:
+    message = message or ("updated" if changed else "unchanged")
+    result = {"dead_letter_id": str(letter_id), "success": success, "message": message}
+    text = f"{letter_id}  {message}  {changed.cancellation.describe()}".rstrip()
+    context.write_result({**result, **changed.cancellation.as_json()}, text, changed.released)
 
 
 def _confirm_matching(context: Context, action: Action, filters: LetterFilter) -> list[UUID]:
