@@ -9,7 +9,7 @@ a row only with permission for every source that the row affects.
 """
 
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import nullcontext
 from copy import deepcopy
 from functools import wraps
@@ -34,10 +34,12 @@ from deadletters.admin.forms import OptimisticLockForm, serialize_row
 from deadletters.audit import log
 from deadletters.base import permissions
 from deadletters.base.exceptions import StaleChange, UnreadableBody
+from deadletters.base.fields import remove_maxlength
 from deadletters.base.requests import FORM_TYPES, check_body
 from deadletters.base.source_permissions import explain_refusal, get_allowed_sources
 from queues.admin import base as queues_admin
 from queues.admin.changelist import COUNT_CAP
+from queues.masking.text import mask_text
 
 
 def _guard(view: Callable[..., Any]) -> Callable[..., Any]:
@@ -68,6 +70,15 @@ def _guard(view: Callable[..., Any]) -> Callable[..., Any]:
             raise
 
     return wrapper
+
+
+MAX_OWNERS = 5_000
+"""How many different owners a search compares with its term in another case."""
+
+
+def match_names(names: Iterable[str | None], term: str) -> list[str]:
+    """Return the names that equal a search term in any case, except those that pages mask."""
+    return [name for name in names if name and name.casefold() == term.casefold() and mask_text(name) == name]
 
 
 class ReadOnlyAdmin(queues_admin.ReadOnlyAdmin):
@@ -124,6 +135,8 @@ class ReadOnlyAdmin(queues_admin.ReadOnlyAdmin):
 
     def render_change_form(self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any) -> Any:
         """Render a row's page, with a warning if it is read-only because the user is limited to other sources."""
+        for field in context["adminform"].form:
+            remove_maxlength(field)
         obj = kwargs.get("obj")
         if obj and not self.has_change_permission(request, obj):
             granted = [name for name in self.get_permissions("change") if request.user.has_perm(name)]

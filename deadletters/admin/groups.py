@@ -13,7 +13,7 @@ from django.http import HttpRequest
 from django.utils import timezone
 
 from deadletters.admin import lazy
-from deadletters.admin.base import TriageAdmin
+from deadletters.admin.base import MAX_OWNERS, TriageAdmin, match_names
 from deadletters.admin.columns import (
     MAX_RELATED_ROWS,
     format_narrow,
@@ -24,7 +24,6 @@ from deadletters.admin.columns import (
 from deadletters.admin.filters import StatusFilter
 from deadletters.admin.forms import build_triage_form
 from deadletters.base.labels import source_label
-from deadletters.contents.payloads.letters import get_view_version
 from deadletters.groups.queries import counts
 from deadletters.letters.forms import SETTABLE_STATES, GroupTriageForm
 from deadletters.models import (
@@ -36,7 +35,6 @@ from deadletters.models import (
 )
 from queues.admin.base import EMPTY, table
 from queues.admin.columns import build_column, format_error, wrap_name
-from queues.admin.search import split_words
 from queues.core.messages import as_uuid
 
 TREND_WINDOW = timedelta(days=2)
@@ -120,15 +118,17 @@ class FailureGroupAdmin(TriageAdmin):
         """Return a condition that matches a group by an exact value, or by words of its masked error and task."""
         groups = GroupFingerprint.objects.filter(fingerprint=term).values_list("group_id", flat=True)[:MAX_RELATED_ROWS]
         condition = super().get_search_filter(term) | Q(pk__in=list(groups))
-        words = [lazy.search_index.fold(word.removesuffix(":")) for word in split_words(term)]
-        if as_uuid(term) or not any(words):
+        words = lazy.text_search.get_words(term)
+        if as_uuid(term) or not words:
             return condition
-        # Until a group is indexed, only its title is searched. Both texts count only if the current rules masked them.
-        has_words = Q(*(Q(search_text__contains=word) | Q(title__icontains=word) for word in words))
         states = [state for state in GroupState if state.label.casefold() == term.casefold()]
-        condition |= Q(has_words, rules_version=get_view_version()) | Q(state__in=states)
-        condition |= Q(pk__in=lazy.group_listing.select_merged_with_error(words))
-        return condition | self.match_exactly(term, ("message_type", "owner", "ticket"))
+        owners = FailureGroup.objects.exclude(owner=None).order_by().values_list("owner", flat=True).distinct()
+        condition |= Q(state__in=states) | Q(owner__in=match_names(owners[:MAX_OWNERS], term))
+        return (
+            condition
+            | lazy.group_listing.match_words(words)
+            | self.match_exactly(term, ("message_type", "owner", "ticket"))
+        )
 
     def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> Any:
         fieldsets = super().get_fieldsets(request, obj)

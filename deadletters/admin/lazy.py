@@ -5,7 +5,7 @@ Every process imports the admin when Django starts, and these modules would brin
 
 lazy from deadletters.groups import services as group_services
 lazy from deadletters.groups.queries import listing as group_listing
-lazy from deadletters.letters import descriptions, search_index
+lazy from deadletters.letters import descriptions
 lazy from deadletters.letters import services as letter_services
 lazy from deadletters.letters.queries import rows as letter_rows
 lazy from deadletters.letters.queries import sources, text_search
@@ -29,7 +29,6 @@ __all__ = [
     "policy_forms",
     "policy_preview",
     "policy_services",
-    "search_index",
     "sources",
     "subject_fields",
     "subject_holds",

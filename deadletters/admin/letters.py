@@ -6,18 +6,19 @@ A comment that is saved without any change becomes a note.
 
 from collections.abc import Sequence
 from typing import Any
+from uuid import UUID
 
 from django import forms
 from django.contrib import admin, messages
 from django.db.models import Q, QuerySet
 from django.db.models.functions import Left
-from django.db.models.lookups import Exact
+from django.db.models.lookups import Exact, In
 from django.http import HttpRequest
 from django.template.loader import render_to_string
 from django.utils.html import format_html_join
 
 from deadletters.admin import lazy
-from deadletters.admin.base import TriageAdmin
+from deadletters.admin.base import MAX_OWNERS, TriageAdmin, match_names
 from deadletters.admin.columns import (
     MAX_RELATED_ROWS,
     NARROW_LENGTH,
@@ -44,8 +45,9 @@ from deadletters.models.letters import EARLIEST_TIME, OWNER_PREFIX, TYPE_PREFIX
 from deadletters.subjects.queries import count_by_subject
 from queues.admin.base import EMPTY, table
 from queues.admin.changelist import COUNT_CAP
-from queues.admin.columns import build_column, format_error, format_time, wrap_name
+from queues.admin.columns import build_column, format_error, format_name, format_time, wrap_name
 from queues.admin.texts import HELP_TEXTS, LABELS
+from queues.db import fetch_distinct
 from queues.masking.text import mask_subject, mask_text
 
 LARGE_COLUMNS = ("envelope", "envelope_raw", "metadata", "source_row", "failure_detail", "error_text")
@@ -56,6 +58,10 @@ class LetterAdminForm(build_triage_form(LetterTriageForm)):  # type: ignore[misc
     # The service validates the action, so the choices only fill the menu.
     action = forms.CharField(required=False, widget=forms.Select, help_text="Applied when you save.")
     note_only = forms.BooleanField(required=False, help_text="Add the comment as a note, without holding the letter.")
+
+
+def _find_subject_keys(term: str) -> list[UUID]:
+    return [subject.key for subject in lazy.subject_listing.find_exact(SubjectFilter(q=term))]
 
 
 @admin.register(DeadLetter)
@@ -144,7 +150,7 @@ class DeadLetterAdmin(TriageAdmin):
     def get_search_filter(self, term: str) -> Q:
         """Return a condition that matches letters by `search_fields` or by a subject, such as "order 1042"."""
         condition = super().get_search_filter(term)
-        subject_keys = [subject.key for subject in lazy.subject_listing.find_exact(SubjectFilter(q=term))]
+        subject_keys = _find_subject_keys(term)
         if not subject_keys:
             return condition
         # With OR instead of UNION, PostgreSQL would read every letter.
@@ -155,23 +161,35 @@ class DeadLetterAdmin(TriageAdmin):
     def get_search_results(
         self, request: HttpRequest, queryset: QuerySet[Any], search_term: str
     ) -> tuple[QuerySet[Any], bool]:
-        """Add the letters whose task, owner or status is the term, and those that the dashboard's text search finds.
+        """Add the letters whose task, owner or status is the term, and those whose error and task have its words.
 
-        That search reads masked text. With `error_text` in `search_fields`, a user could guess a secret piece by piece.
+        The words are searched in masked text. With `error_text` in `search_fields`, a user could guess a secret
+        piece by piece.
         """
         letters, _may_have_duplicates = super().get_search_results(request, queryset, search_term)
         term = search_term.strip()
         if not term or mask_text(term) != term:
             return letters, False
         statuses = [status for status in RecoveryStatus if status.label.casefold() == term.casefold()]
+        owners = fetch_distinct(
+            DeadLetter._meta.db_table, f"left(owner, {OWNER_PREFIX})", where="owner IS NOT NULL", limit=MAX_OWNERS
+        )
         matches = [
             queryset.filter(Exact(Left("message_type", TYPE_PREFIX), term)),  # These are the indexed expressions.
-            queryset.filter(Exact(Left("owner", OWNER_PREFIX), term), owner__isnull=False),
+            queryset.filter(In(Left("owner", OWNER_PREFIX), [term, *match_names(owners, term)]), owner__isnull=False),
             *(queryset.filter(recovery_status=status) for status in statuses),
         ]
-        text = max(term.split("…"), key=len)  # The list shortens long errors and tasks.
-        if lazy.text_search.can_use_index(text):
-            matches.append(lazy.text_search.filter_letters(queryset, text))
+        words = lazy.text_search.get_words(term)
+        if len(words) == 1 and lazy.text_search.can_use_index(term):  # It may be an identifier, such as a trace ID.
+            matches.append(lazy.text_search.filter_letters(queryset, term.strip("…:· ")))
+        elif any(map(lazy.text_search.can_use_index, words)):
+            matches.append(lazy.text_search.filter_by_words(queryset, words))
+        subject, separator, task = term.rpartition(" · ")
+        if separator:  # The title of a letter's page, whose task may be shortened.
+            links = DeadLetterSubject.objects.filter(subject_key__in=_find_subject_keys(subject))
+            of_subject = queryset.filter(pk__in=links.values("dead_letter_id"))
+            tasks = of_subject.order_by().values_list("message_type", flat=True).distinct()[:MAX_RELATED_ROWS]
+            matches.append(of_subject.filter(message_type__in=[name for name in tasks if format_name(name) == task]))
         # The list ends at `COUNT_CAP`, so older matches need not be read.
         newest = [match.order_by(*self.ordering).values("pk")[: COUNT_CAP + 1] for match in matches]
         return queryset.filter(lazy.text_search.is_among(letters.order_by().values("pk").union(*newest))), False

@@ -96,6 +96,12 @@ class MaskedTextMixin:
         return stored if isinstance(stored, str) and submitted == mask_text(stored) else submitted
 
 
+def remove_maxlength(field: forms.BoundField) -> forms.BoundField:
+    """Let the form refuse text that is too long. With `maxlength`, a browser silently cuts off what the user pastes."""
+    field.field.widget.attrs.pop("maxlength", None)
+    return field
+
+
 def clean_reason(reason: str) -> str:
     """Return a user's comment as it is stored: normalised and masked. Cleaning the result again changes nothing.
 

@@ -46,6 +46,8 @@ class Note(models.Model):
 
     Attributes:
         text: The note as it was written. It is not masked.
+        stored_subject_type, stored_subject_id: The subject as the author named it, for when no letter names it. Both
+            are None if a message masked the ID at that time, or if an older version wrote the note.
         search_text, rules_version: The masked copy of `text` that searches read, and the version of the masking rules
             that produced it. See `letters.search_index`.
     """
@@ -54,6 +56,8 @@ class Note(models.Model):
     dead_letter = models.ForeignKey(DeadLetter, models.CASCADE, db_index=False, null=True, related_name="notes")
     group = models.ForeignKey(FailureGroup, models.CASCADE, db_index=False, null=True, related_name="notes")
     subject_key = models.UUIDField(null=True)
+    stored_subject_type = models.TextField(null=True)
+    stored_subject_id = models.TextField(null=True)
     text = models.TextField()
     author = models.TextField()
     written_at = models.DateTimeField(db_default=Now())

@@ -1,5 +1,6 @@
 """Find notes: those that an operator should read before recovering letters, and those that match a search."""
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
@@ -16,6 +17,8 @@ from deadletters.models.subjects import select_first_subject
 from deadletters.subjects.queries import find_retrying_subjects
 
 MAX_RELATED_NOTES = 50
+_TERM = re.compile(r'["“„]([^"“”„]*)["”“]|([^\s"“”„]+)')
+"""Matches a phrase in quotes, or a word."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -36,11 +39,13 @@ class NotePage:
 
 
 def search_notes(text: str, *, limit: int, before: datetime | None = None) -> NotePage:
-    """Return the newest notes that contain every word of `text`, in any order and case. A blank text matches all."""
+    """Return the newest notes that contain every word and quoted phrase of `text`, in any order and case.
+
+    A blank text matches all notes.
+    """
     matches = Note.objects.filter(written_at__lt=before) if before else Note.objects.all()
-    words = fold(" ".join(text.split())).split()
-    if words:
-        matches = matches.filter(*(Q(search_text__contains=word) for word in words), rules_version=get_view_version())
+    if text.strip():
+        matches = matches.filter(_match_terms(text), rules_version=get_view_version())
     # The notes of a bulk action have the same time.
     copies = matches.values("written_at", "author", "text").annotate(first_id=Min("pk"), total=Count("pk"))
     totals = dict(copies.order_by("-written_at", "author", "text").values_list("first_id", "total")[: limit + 1])
@@ -48,18 +53,36 @@ def search_notes(text: str, *, limit: int, before: datetime | None = None) -> No
     on_page = _with_subjects(Note.objects.filter(pk__in=list(totals)[:limit])).select_related("group")
     on_page = on_page.annotate(message_type=F("dead_letter__message_type"), **select_first_subject("dead_letter"))
     notes: list[Any] = list(on_page.order_by("-written_at", "-pk"))
-    retrying = find_retrying_subjects(
-        {note.subject_key for note in notes if note.subject_key and not note.subject_type}
-    )
+    _name_subjects_without_letters([note for note in notes if note.subject_key and not note.subject_type])
     for note in notes:
         note.other_copies = totals[note.pk] - 1
-        if note.subject_key in retrying:
-            note.subject_type, note.subject_id = retrying[note.subject_key]
     return NotePage(
         notes=notes,
         next_before=notes[-1].written_at if notes and len(totals) > limit else None,
-        is_indexing=bool(words) and has_stale_rows(Note),
+        is_indexing=bool(text.strip()) and has_stale_rows(Note),
     )
+
+
+def _match_terms(text: str) -> Q:
+    condition = Q()
+    for phrase, word in _TERM.findall(text):
+        words = [fold(part) for part in (phrase or word).split()]
+        condition &= Q(*(Q(search_text__contains=part) for part in words))
+        if len(words) > 1:  # A phrase may continue on the next line.
+            condition &= Q(search_text__regex=r"\s+".join(map(re.escape, words)))
+    return condition or Q(search_text__contains=fold(text.strip()))  # The text has only quotation marks.
+
+
+def _name_subjects_without_letters(notes: Sequence[Any]) -> None:
+    """Set `subject_type` and `subject_id` from what each note has stored, or else from a retrying message."""
+    retrying = find_retrying_subjects({note.subject_key for note in notes if note.stored_subject_id is None})
+    # A letter that has arrived since the note was written may mask the ID.
+    secret_links = DeadLetterSubject.objects.filter(secret_id__in=[note.stored_subject_id for note in notes])
+    secret_subjects = set(secret_links.values_list("type", "secret_id").distinct())
+    for note in notes:
+        subject = retrying.get(note.subject_key, (note.stored_subject_type, note.stored_subject_id))
+        if subject not in secret_subjects:
+            note.subject_type, note.subject_id = subject
 
 
 def get_related_notes(letter_ids: Sequence[UUID] | QuerySet[Any, Any], *conditions: Q) -> Sequence[Note]:
@@ -98,7 +121,7 @@ def get_related_notes(letter_ids: Sequence[UUID] | QuerySet[Any, Any], *conditio
 
 def _with_subjects(notes: QuerySet[Note]) -> QuerySet[Note]:
     """Annotate notes with `subject_type` and `subject_id`. Both are None unless the note's subject has a letter."""
-    # A note stores only a hash of its subject, so look up the type and ID on any letter that has the subject. The
+    # Look up the type and ID on any letter that has the subject, because it knows whether the ID is masked. The
     # ordering makes PostgreSQL use the index. Otherwise it expects an early match, and scans the table for each note.
     subject = DeadLetterSubject.objects.filter(subject_key=OuterRef("subject_key")).order_by("dead_letter_id")
     return notes.annotate(

@@ -29,7 +29,14 @@ from deadletters.letters.search_index import get_note_index
 from deadletters.letters.services import bulk
 from deadletters.letters.services.inspection import NoteHold, hold_for_note, record_note_hold
 from deadletters.models import UNRESOLVED, DeadLetter, DeadLetterSubject, FailureGroup, GroupFingerprint, Note
-from deadletters.subjects.queries import get_subject_key, list_subject_queues, select_links, select_subject_letters
+from deadletters.subjects.queries import (
+    as_stored,
+    get_subject_key,
+    is_masked_in_message,
+    list_subject_queues,
+    select_links,
+    select_subject_letters,
+)
 from queues.db import execute
 
 
@@ -89,7 +96,10 @@ def add_subject_note(*, subject_type: str, subject_id: str, text: str, user: Any
     duplicate = Note.objects.find_duplicates(text, actor.name).filter(subject_key=key).first()
     if duplicate:
         return duplicate
-    note = Note.objects.create(subject_key=key, text=text, author=actor.name, **get_note_index(text))
+    note = Note(subject_key=key, text=text, author=actor.name, **get_note_index(text))
+    if not is_masked_in_message(subject_type, subject_id):
+        note.stored_subject_type, note.stored_subject_id = subject_type, as_stored(subject_id)
+    note.save()
     # The audit entry outlives a purge of the subject's letters, so it does not name the subject.
     log.record(actor=actor, action="subject_note", after={"note_id": note.pk, "subject_type": subject_type[:200]})
     return note

@@ -3,9 +3,12 @@
 A search has two parts. `find_exact` looks up the whole ID, and `_fetch_page` matches ID prefixes, with keyset
 pagination. The order comes from `SubjectCount`, which a periodic job updates, so it can lag slightly. The counts that
 are shown in each row are exact.
+
+IDs that differ in case are different subjects, so a search offers an ID in another case, but never as an exact match.
 """
 
 import re
+import unicodedata
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from uuid import UUID
@@ -16,7 +19,7 @@ from django.db.models.functions import Left
 from deadletters.base.digests import get_sort_salt
 from deadletters.base.filters import STATUSES, CountCursor, Cursor, CursorPage, SubjectFilter
 from deadletters.contents.payloads.letters import get_view_version
-from deadletters.models import DeadLetter, Note, SubjectCount, SubjectDelta
+from deadletters.models import DeadLetter, Note, RecoveryStatus, SubjectCount, SubjectDelta
 from deadletters.subjects.queries import count_by_subject, list_queued_types
 from queues.db import Row, fetch_all, fetch_distinct
 from queues.masking.text import mask_subject, mask_text
@@ -26,6 +29,8 @@ SCAN_LIMIT = 20_000
 TYPE_PREFIX = 100
 """How many leading characters of a subject's type are indexed. Queries compare this prefix to use the index."""
 MAX_TYPES = 50
+MAX_CASES = 5
+"""How many stored spellings of one ID a search offers."""
 MAX_COUNTED = 1_000
 """The subjects of one type are counted exactly up to this number."""
 
@@ -38,13 +43,24 @@ SELECT subject_key, type, id, masked_id, rules_version, {column} AS sort_value F
  WHERE recovery_status = %(status)s AND n > 0
    AND (%(type)s = '' OR left(type, %(prefix)s) = left(%(type)s, %(prefix)s) AND type = %(type)s)
 """
+# True if `masked_id` starts with the term, in any case. Unlike `lower`, `translate` does not depend on the database's
+# locale. `_get_case_params` returns the parameters.
+_STARTS_WITH = "translate(left(masked_id, length(%(lower)s)), %(upper)s, %(lower)s) = %(lower)s"
+# The IDs that equal the term in any case, among the subjects with the most letters in each status.
+_OTHER_CASES_SQL = f"""
+SELECT DISTINCT masked_id FROM unnest(%(statuses)s::smallint[]) AS status CROSS JOIN LATERAL (
+       SELECT masked_id, rules_version FROM deadletters_subject_counts
+        WHERE recovery_status = status AND n > 0 ORDER BY n DESC LIMIT %(scan_limit)s) scanned
+ WHERE rules_version = %(version)s AND length(masked_id) = length(%(lower)s) AND {_STARTS_WITH}
+ LIMIT {MAX_CASES}
+"""  # noqa: S608 - built from constants
 # The subjects whose ID starts with the search term. `find_exact` handles an ID that equals the term.
 #
 # The term is compared with the masked ID, so that a secret cannot be guessed one character at a time. An ID is skipped
 # if it was masked with outdated masking rules (`rules_version`).
 _PREFIX_MATCHES = f"""
 SELECT * FROM ({_SUBJECTS} ORDER BY sort_value DESC LIMIT %(scan_limit)s) scanned
- WHERE rules_version = %(version)s AND starts_with(masked_id, %(term)s) AND masked_id <> %(term)s
+ WHERE rules_version = %(version)s AND (starts_with(masked_id, %(term)s) OR {_STARTS_WITH}) AND masked_id <> %(term)s
 """  # noqa: S608 - built from constants
 # One page of `{subjects}`, which is one of the two queries above. The cursor (`after`, `after_key`) has the
 # `sort_value` and `sort_key` of the previous page's last row, and is NULL for the first page.
@@ -70,7 +86,7 @@ class SubjectRow:
         by_status: The non-zero letter counts, by recovery status.
         latest: The subject's letter that failed last, if the caller has loaded it.
         is_exact: The search term was the subject's whole ID.
-        is_queued: A queued message is about the subject. This is checked only if `is_exact` is true.
+        is_queued: A queued message is about the subject. This is checked only for a match of the whole ID.
     """
 
     key: UUID
@@ -122,6 +138,7 @@ def _fetch_page(filters: SubjectFilter) -> tuple[Sequence[Row], CountCursor | Cu
         "status": STATUSES[filters.status],
         "type": filters.type,
         "term": filters.q,
+        **_get_case_params(filters.q),
         "after": None,
         "after_key": None,
         "salt": get_sort_salt(),
@@ -194,6 +211,8 @@ def _split_search(filters: SubjectFilter) -> SubjectFilter:
 def find_exact(filters: SubjectFilter) -> list[SubjectRow]:
     """Return the subjects whose whole ID is the search term, as in "1042", "#1042" or "order 1042".
 
+    If there is none, return those whose ID differs only in case, without `is_exact`.
+
     A subject is returned only if it has letters, notes or queued messages. An ID that pages would mask never matches.
     The result is empty for every page after the first.
     """
@@ -203,9 +222,45 @@ def find_exact(filters: SubjectFilter) -> list[SubjectRow]:
     # A new subject type appears only in `SubjectDelta`, until the periodic job has updated `SubjectCount`.
     # Selecting those by the ID would do more work for a correct guess at a masked one.
     known_types.update(SubjectDelta.objects.values_list("subject_type", flat=True).distinct()[:MAX_TYPES])
+    interpretations = _list_interpretations(filters)
+    if rows := _look_up(filters, interpretations, known_types):
+        return [replace(row, is_exact=True) for row in rows]
+    type_names = {name.lower() for name in known_types}
+    if filters.q.lower() in type_names:
+        return []
+    if any(word.lower() in type_names for word, _id in interpretations):
+        interpretations = [(word, subject_id) for word, subject_id in interpretations if word]
+    others = [(word, other) for word, subject_id in interpretations for other in _list_other_cases(subject_id)]
+    return _look_up(filters, others, known_types) if others else []
+
+
+def _list_other_cases(subject_id: str) -> list[str]:
+    """Return the usual spellings of an ID, which an index finds among any number of subjects, and some stored ones."""
+    text = unicodedata.normalize("NFC", subject_id)
+    if text.lower() == text.upper():
+        return []
+    params = {"statuses": RecoveryStatus.values, "scan_limit": SCAN_LIMIT // 4, "version": get_view_version()}
+    stored = [row.masked_id for row in fetch_all(_OTHER_CASES_SQL, params | _get_case_params(text))]
+    usual = [text.lower(), text.upper(), text.title()]
+    return usual + sorted({*stored} - {*usual})
+
+
+def _get_case_params(term: str) -> dict[str, str]:
+    """Return a term in both cases and with the same length. A character such as "ß", which would grow, stays."""
+    term = unicodedata.normalize("NFC", term)
+    return {
+        name: "".join(convert(character) if len(convert(character)) == 1 else character for character in term)
+        for name, convert in (("lower", str.lower), ("upper", str.upper))
+    }
+
+
+def _look_up(
+    filters: SubjectFilter, interpretations: Sequence[tuple[str, str]], known_types: set[str]
+) -> list[SubjectRow]:
+    """Return the existing subjects among `interpretations`, which are like those of `_list_interpretations`."""
     # A subject can be looked up only by type and ID together, so pair each ID with every type that it could have.
     candidates: dict[tuple[str, str], bool] = {}  # {(type, ID): whether a queued message is about that subject}
-    for word, subject_id in _list_interpretations(filters):
+    for word, subject_id in interpretations:
         queued_types = list_queued_types(subject_id)
         # `word` is the type in the search term, or "" for any type. `name` is a type to try.
         for name in sorted(known_types.union(queued_types, [word]) - {""}):
@@ -222,7 +277,7 @@ def find_exact(filters: SubjectFilter) -> list[SubjectRow]:
     ids = [subject_id for _name, subject_id in candidates]
     rows = _build_rows(fetch_all(sql, [types, ids]))
     noted = set(Note.objects.filter(subject_key__in=[row.key for row in rows]).values_list("subject_key", flat=True))
-    rows = [replace(row, is_exact=True, is_queued=candidates[row.type, row.id]) for row in rows]
+    rows = [replace(row, is_queued=candidates[row.type, row.id]) for row in rows]
     return [row for row in rows if row.total or row.is_queued or row.key in noted]
 
 

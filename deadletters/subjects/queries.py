@@ -155,14 +155,21 @@ def find_retrying_subjects(keys: Collection[UUID]) -> dict[UUID, tuple[str, str]
     return subjects
 
 
-def _find_queued(subject: Mapping[str, str], *, limit: int) -> list[Row]:
-    """Return the rows of `_QUEUED_SUBJECTS_SQL`, except for an ID that is masked in its message's payload."""
+def is_masked_in_message(subject_type: str, subject_id: str) -> bool:
+    """Return True if a letter or a queued message names the subject, but masks its ID in the payload."""
+    if DeadLetterSubject.objects.filter(type=subject_type, secret_id=as_stored(subject_id)).exists():
+        return True
+    return bool(_find_queued({"type": subject_type, "id": subject_id}, limit=1, is_masked=True))
+
+
+def _find_queued(subject: Mapping[str, str], *, limit: int, is_masked: bool = False) -> list[Row]:
+    """Return the rows of `_QUEUED_SUBJECTS_SQL` whose message shows the ID in its payload, or else masks it."""
     subject_id = as_stored(subject["id"])
     params = {"subjects": json.dumps([{**subject, "id": subject_id}]), "id": subject_id, "limit": limit}
     return [
         row
         for row in fetch_all(_QUEUED_SUBJECTS_SQL, params)
-        if not load_message_secrets(row.source, [row.message_id])[row.message_id].are_in(subject_id)
+        if load_message_secrets(row.source, [row.message_id])[row.message_id].are_in(subject_id) == is_masked
     ]
 
 

@@ -1,4 +1,4 @@
-"""The search box in the header, which searches subjects, notes, letters and queued messages at once.
+"""The search box in the header, which searches subjects, notes, letters, groups and queued messages at once.
 
 If the search has an obvious destination, such as the only matching letter, it redirects there. Otherwise it shows a
 results page with up to `MAX_ROWS` results of each kind.
@@ -7,6 +7,7 @@ results page with up to `MAX_ROWS` results of each kind.
 import re
 from collections.abc import Sequence
 from dataclasses import replace
+from datetime import datetime
 from functools import partial
 
 from django.core.exceptions import ValidationError
@@ -24,11 +25,15 @@ from deadletters.base.filters import CursorPage, LetterFilter, SubjectFilter
 from deadletters.base.filters.fields import MAX_TEXT
 from deadletters.base.filters.search import MAX_SEARCH, parse_search, starts_with_filter
 from deadletters.connectors.importing.matching import get_source_id
-from deadletters.letters.queries import listing
+from deadletters.contents.payloads.secrets import PAGE_SECONDS, load_letter_secrets
+from deadletters.groups.queries import group_rows
+from deadletters.groups.queries import listing as group_listing
+from deadletters.groups.queries.group_rows import GroupRow
+from deadletters.letters.queries import listing, text_search
 from deadletters.letters.queries.rows import LetterRow
 from deadletters.live_queues.queries.lookup import find_messages
 from deadletters.live_queues.queries.messages import MessagePage, QueuedMessage
-from deadletters.models import DeadLetterSubject
+from deadletters.models import DeadLetterSubject, FailureGroup
 from deadletters.notes.queries import search_notes
 from deadletters.subjects import listing as subject_listing
 from deadletters.subjects.listing import SubjectRow
@@ -42,6 +47,7 @@ from queues.masking.text import mask_text
 
 MAX_ROWS = 10
 NOTES_PER_PAGE = 30
+_QUOTED = re.compile(r'["“„]([^"“”„]*)["”“]')
 
 
 @require_permission(permissions.VIEW)
@@ -60,18 +66,25 @@ def search(request: HttpRequest) -> HttpResponse:
     """
     text = request.GET.get("q", "").strip()
     try:
-        filters = LetterFilter.parse({"q": text[:MAX_TEXT]})  # The beginning of a pasted error is enough to find it.
+        # The beginning of a pasted error is enough to find it.
+        filters = LetterFilter.parse({"q": _unquote(text)[:MAX_TEXT]})
     except ValidationError as exc:
         return invalid_request(request, error_message(exc))
     if not text or request.GET.get("before"):
         return _render_notes(request, text[:MAX_TEXT])
 
     subjects = subject_listing.get_page(SubjectFilter(q=filters.q, size=MAX_ROWS))
-    if subject := _find_subject_by_type_and_id(text, subjects.rows):
+    if subject := _find_subject_by_type_and_id(_unquote(text), subjects.rows):
         return redirect(_get_subject_url(subject))
     if starts_with_filter(text):
         return _redirect_to_list(text)
     return _search_everything_else(request, text, filters, subjects)
+
+
+def _unquote(text: str) -> str:
+    """Remove the quotation marks around a whole text. Those inside it may belong to a pasted error."""
+    match = _QUOTED.fullmatch(text)
+    return match[1].strip() if match and match[1].strip() else text
 
 
 def _redirect_to_list(search: str) -> HttpResponse:
@@ -103,28 +116,31 @@ def _search_everything_else(
     queued = load_section("queued messages", partial(find_messages, filters.q, MAX_ROWS))
     letters = listing.get_page(LetterFilter(q=filters.q, size=MAX_ROWS), now=now)
 
-    id_matches = _find_letters_by_id(text, filters, letters.rows)
+    id_matches = _find_letters_by_id(_unquote(text), filters, letters.rows)
+    in_stream = _find_letters_of_stream(filters, now)
     is_unknown_id = bool(filters.exact_id and not id_matches)
     if is_unknown_id:
         # No letter has this UUID as its ID, but an error text may contain it. `LetterFilter` treats a whole UUID as an
         # ID, so drop the first character to get a text search.
         filters = LetterFilter(q=filters.q[1:])
         letters = listing.get_page(LetterFilter(q=filters.q, size=MAX_ROWS), now=now)
-    rows_by_letter = {row.letter.pk: row for row in (*id_matches, *letters.rows)}  # Removes duplicates.
+    rows_by_letter = {row.letter.pk: row for row in (*id_matches, *letters.rows, *in_stream)}  # Removes duplicates.
     rows = _exclude_letters_of(subjects.rows, list(rows_by_letter.values()), keep=id_matches)
-    if not any([rows, subjects.rows, notes.notes]) and _has_filter(text):
+    groups = [] if rows_by_letter else _find_groups(filters.q, now)
+    if not any([rows, subjects.rows, notes.notes, groups]) and _has_filter(text):
         return _redirect_to_list(text)
 
     # `letters_url` is the redirect target if only letters match. A text leads to the letter list, and the ID of one
     # letter leads to that letter. It is None, which shows the results page, for an unknown ID or one with several rows.
     letters_url = None if is_unknown_id else get_list_url(filters)
-    if id_matches:
+    if any([id_matches, len(rows_by_letter) > len(letters.rows)]):  # The list would lack some of the matches.
         letters_url = rows[0].letter.get_absolute_url() if len(rows) == 1 else None
 
     # An incomplete search may have missed results, so redirect only after a complete one.
     lookup = queued.value
     may_have_more = letters.next and not rows  # Every letter of the first page was left out.
-    if lookup and not any([lookup.is_timed_out, lookup.unexamined, notes.is_indexing, notes.notes, may_have_more]):
+    needs_page = any([notes.is_indexing, notes.notes, groups, may_have_more])
+    if lookup and not any([lookup.is_timed_out, lookup.unexamined, needs_page]):
         messages = _exclude_recoveries(lookup.pages, list(rows_by_letter.values()))
         if url := _get_redirect_url(subjects.rows, messages, has_letters=bool(rows), letters_url=letters_url):
             return redirect(url)
@@ -138,10 +154,12 @@ def _search_everything_else(
         "notes": notes,
         "page": letters,
         "rows": rows,
+        "groups": groups,
         "now": now,
         "all_letters_url": get_list_url(filters),
+        "has_long_stream": len(in_stream) == MAX_ROWS,
         "queued": queued,
-        "value": _get_payload_search_term(text[:MAX_TEXT]),
+        "value": _get_payload_search_term(_unquote(text)[:MAX_TEXT]),
     }
     return render(request, "deadletters/search/results.html", context)
 
@@ -155,6 +173,26 @@ def _find_letters_by_id(text: str, filters: LetterFilter, rows: Sequence[LetterR
     if stored_id != filters.exact_id and mask_text(text) == text:
         id_matches += listing.get_page(LetterFilter(q=str(stored_id), size=MAX_ROWS), now=timezone.now()).rows
     return id_matches
+
+
+def _find_letters_of_stream(filters: LetterFilter, now: datetime) -> list[LetterRow]:
+    """Return the newest letters of the stream that `filters.q` names, except those that mask a part of the name."""
+    if filters.exact_id:  # `_find_letters_by_id` covers a stream's ID.
+        return []
+    name = filters.q
+    rows = listing.get_page(LetterFilter(stream=name, size=MAX_ROWS), now=now).rows
+    secrets = load_letter_secrets([row.letter.pk for row in rows], PAGE_SECONDS)
+    return [row for row in rows if not secrets[row.letter.pk].are_in(name)]
+
+
+def _find_groups(text: str, now: datetime) -> Sequence[GroupRow]:
+    """Return the groups that have every word of `text`. A title such as "HTTPError [HTTP 503]" is in no letter."""
+    words = text_search.get_words(text)
+    if not any(map(text_search.can_use_index, words)):
+        return []
+    groups = FailureGroup.objects.filter(group_listing.match_words(words)).order_by("-last_seen_at", "-pk")
+    newest = list(groups[:MAX_ROWS])
+    return group_rows.build_rows(newest, now=now) if newest else []
 
 
 def _find_subject_by_type_and_id(text: str, subjects: Sequence[SubjectRow]) -> SubjectRow | None:

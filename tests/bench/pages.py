@@ -222,6 +222,7 @@ def get_urls() -> dict[str, str]:
         "search, common text": url("letter_list", q="timeout"),
         "search, ID": url("letter_list", q=letter.pk),
         "header search, oldest letter": url("search", q=RARE_TEXT),
+        "header search, no match": url("search", q="zq-77 wombatless"),
         "header search, common word of notes": url("search", q="refund"),
         "newest notes": url("search"),
         "overview": url("overview"),

@@ -282,6 +282,13 @@ def _filter_groups(filters: GroupFilter, now: datetime) -> QuerySet[FailureGroup
     return groups
 
 
+def match_words(words: Sequence[str]) -> Q:
+    """Return a condition for the groups whose masked title, error and task contain all the folded `words`."""
+    # Until a group is indexed, only its title is searched. Both texts count only if the current rules masked them.
+    has_words = Q(*(Q(search_text__contains=word) | Q(title__icontains=word) for word in words))
+    return Q(has_words, rules_version=get_view_version()) | Q(pk__in=select_merged_with_error(words))
+
+
 def select_merged_with_error(terms: Sequence[str]) -> QuerySet[GroupFingerprint, Any]:
     """Select the IDs of the merged groups in which the error of any fingerprint contains all the folded `terms`.
 

@@ -5,6 +5,7 @@ in its headers, such as trace IDs. `letters.search_index` builds that text, and 
 """
 
 import re
+from collections.abc import Sequence
 from functools import reduce
 from operator import or_
 from typing import Any
@@ -62,8 +63,23 @@ def get_needles(term: str) -> list[str]:
 def filter_letters(letters: QuerySet[DeadLetter], term: str) -> QuerySet[DeadLetter]:
     """Keep the letters whose error lines, message type or identifiers match `term`. The search ignores case."""
     has_term = reduce(or_, (Q(text__contains=needle) for needle in get_needles(term)))
+    return _filter(letters, has_term, is_indexed=can_use_index(fold(term)))
+
+
+def get_words(term: str) -> list[str]:
+    """Return the folded words of a term, without the punctuation that pages put between the parts of an error."""
+    return [fold(word) for part in re.split(r"[\s…·]+", term) if (word := part.removesuffix(":"))]
+
+
+def filter_by_words(letters: QuerySet[DeadLetter], words: Sequence[str]) -> QuerySet[DeadLetter]:
+    """Keep the letters whose error lines and message type contain all the folded `words`, in any order."""
+    has_words = Q(*(Q(text__contains=word) for word in words))
+    return _filter(letters, has_words, is_indexed=any(map(can_use_index, words)))
+
+
+def _filter(letters: QuerySet[DeadLetter], has_term: Q, *, is_indexed: bool) -> QuerySet[DeadLetter]:
     matches = get_current_entries().filter(has_term).values("pk")
-    if not can_use_index(fold(term)) or _is_common(has_term):
+    if not is_indexed or _is_common(has_term):
         return letters.filter(pk__in=matches)
 
     # The planner assumes that matches are spread evenly over time, so it would walk through every newer letter to

@@ -542,7 +542,7 @@ def test_search_matches_id_prefixes_and_whole_ids(page):
     assert matches(type="order", q="A-1") == {("order", "A-1"), ("order", "A-10")}
     assert matches(type="order", q="A-2") == {("order", "A-2")}
     assert matches(q="A%") == {("order", "A%")}
-    assert matches(q="a-1") == set()
+    assert matches(q="a-1") == matches(q="A-1")
     assert matches(q="A-2") == {("order", "A-2")}
 
 
