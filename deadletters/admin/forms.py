@@ -66,7 +66,7 @@ def build_triage_form(service_form: type[TriageForm]) -> Any:
         if isinstance(field, forms.DateTimeField):
             fields[name] = forms.SplitDateTimeField(label=field.label, required=False, widget=AdminSplitDateTime)
         elif isinstance(field, forms.CharField):
-            field.widget = AdminTextInputWidget({"maxlength": field.max_length})
+            field.widget = AdminTextInputWidget()
     return type(service_form.__name__, (TriageAdminForm,), fields)
 
 

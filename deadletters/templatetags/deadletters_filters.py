@@ -9,6 +9,7 @@ from urllib.parse import urlencode
 
 from django import template
 
+from deadletters.base.fields import remove_maxlength
 from deadletters.base.filters import LetterFilter, ListFilter, SubjectFilter, get_source_table, search
 from deadletters.base.filters.base import Chip
 from deadletters.base.filters.fields import UNASSIGNED
@@ -28,6 +29,7 @@ MAX_SOURCE_NAMES = 3
 NAME_TERMS = ("type", "owner", "generation", "destination", "perspective")
 
 register = template.Library()
+register.filter(remove_maxlength)
 register.filter("suggest_correction", search.suggest_correction)
 register.filter("source_value", get_filter_value)
 

@@ -1,13 +1,14 @@
-"""Template filters for the text of notes."""
+"""Template filters and tags for the text and time of notes."""
 
 import re
+from datetime import datetime
 from urllib.parse import urlsplit
 
 from django import template
 from django.utils.html import escape, format_html
 from django.utils.safestring import SafeString
 
-from deadletters.templatetags.deadletters import masked, shorten
+from deadletters.templatetags.deadletters import masked, relative_time, shorten
 from queues.masking.text import MASK
 
 register = template.Library()
@@ -15,6 +16,12 @@ register = template.Library()
 # Brackets belong to an address only in pairs, so that "(see https://example.com)" leaves out the closing one.
 _URL = re.compile(r"""\bhttps?://(?>[^\s<>"`()\[\]]|\([^\s<>"()]*+\)|\[[^\s<>"\[\]]*+\])++""", re.IGNORECASE | re.ASCII)
 _SEPARATOR = re.compile(r"(\s+|[,;|](?=https?://))", re.IGNORECASE)
+
+
+@register.simple_tag
+def past_time(timestamp: datetime, now: datetime) -> SafeString:
+    """Like `relative_time`, but never in the future, even if the web server's or the browser's clock is behind."""
+    return format_html("<span data-past>{}</span>", relative_time(timestamp, max(timestamp, now)))
 
 
 @register.filter

@@ -54,10 +54,11 @@ def reload_after_note(request: HttpRequest, redirect: HttpResponse, hold: NoteHo
     level = messages.SUCCESS if hold.is_complete else messages.WARNING
     messages.add_message(request, level, f"{_('Note added.')} {hold.describe()}".strip())
     if wants_fragment(request):
-        return confirm_note_saved(HttpResponseClientRedirect(redirect["Location"]))
+        return trigger_client_event(HttpResponseClientRedirect(redirect["Location"]), "note-saved")
     return redirect
 
 
 def confirm_note_saved(response: HttpResponse) -> HttpResponse:
-    """Make an htmx response tell `drafts.js` that the note is stored, so that it can delete its draft."""
-    return trigger_client_event(response, "note-saved")
+    """Make an htmx fragment tell `drafts.js` to delete the note's draft, and `forms.js` to confirm the note."""
+    trigger_client_event(response, "note-saved")
+    return trigger_client_event(response, "note-shown", {"message": _("Note added.")}, after="swap")

@@ -29,7 +29,6 @@ from django.views.decorators.http import require_POST, require_safe
 from deadletters.base import permissions
 from deadletters.base.display.sections import load_section
 from deadletters.base.exceptions import StaleChange, error_message
-from deadletters.base.fields import MAX_NOTE
 from deadletters.base.filters import AuditFilter, LetterFilter
 from deadletters.base.source_permissions import explain_selection_refusal, get_allowed_sources, has_permission
 from deadletters.base.urls import build_public_url
@@ -332,7 +331,6 @@ def _get_notes_context(request: HttpRequest, group: FailureGroup) -> dict[str, A
         "can_add_note": has_permission(request.user, permissions.ADD_NOTE)
         and not explain_selection_refusal(request.user, permissions.ADD_NOTE, select_group_letters(group.pk)),
         "can_purge_notes": can_purge_notes,
-        "max_note": MAX_NOTE,
         "now": timezone.now(),
     }
 

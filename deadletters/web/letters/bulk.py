@@ -26,7 +26,7 @@ from deadletters.audit.descriptions import FieldChange
 from deadletters.audit.log import authorize_selection
 from deadletters.base.digests import get_digest
 from deadletters.base.exceptions import error_message
-from deadletters.base.fields import MAX_NOTE, LocalDateTimeField, ReasonField
+from deadletters.base.fields import LocalDateTimeField, ReasonField, clean_note
 from deadletters.base.filters import AuditFilter
 from deadletters.base.filters.selection import Matching
 from deadletters.base.labels import letter_count
@@ -143,7 +143,7 @@ class ConfirmationForm(ActionForm):
 
     digest = forms.CharField(widget=forms.HiddenInput)
     count = forms.IntegerField(widget=forms.HiddenInput)
-    text = forms.CharField(label=_("Note"), max_length=MAX_NOTE, widget=forms.Textarea(attrs={"rows": 3}))
+    text = forms.CharField(label=_("Note"), widget=forms.Textarea(attrs={"rows": 3}))
     reason = ReasonField()
     typed_count = forms.CharField(widget=forms.TextInput(attrs={"inputmode": "numeric", "autocomplete": "off"}))
 
@@ -173,6 +173,9 @@ class ConfirmationForm(ActionForm):
             self.fields["typed_count"].label = _("Type %(count)s to confirm") % {"count": self.applicable}
         else:
             del self.fields["typed_count"]
+
+    def clean_text(self) -> str:
+        return clean_note(self.cleaned_data["text"])
 
     def clean_typed_count(self) -> None:
         if self.cleaned_data["typed_count"].replace(",", "") != str(self.applicable):

@@ -31,7 +31,7 @@ from deadletters.audit.log import authorize
 from deadletters.base import permissions
 from deadletters.base.digests import get_digest
 from deadletters.base.exceptions import error_message
-from deadletters.base.fields import MAX_NOTE, parse_iso_time
+from deadletters.base.fields import parse_iso_time
 from deadletters.base.filters import LetterFilter
 from deadletters.base.labels import display_name
 from deadletters.common.calls import read_arguments
@@ -238,7 +238,6 @@ def get_notes_context(request: HttpRequest, letter: DeadLetter, related_notes: S
         "notes": queries.get_notes(dead_letter=letter),
         "note_url": reverse("deadletters:letter_add_note", args=[letter.pk]) + get_list_query(request),
         "note_key": letter.pk,
-        "max_note": MAX_NOTE,
         "offers_hold": letter.recovery_status in ACTIONS["hold"].statuses,
         "can_add_note": ACTIONS["note"].is_permitted(request.user, letter),
         "can_purge_notes": ACTIONS["purge"].is_permitted(request.user, letter),

@@ -164,7 +164,6 @@ def _render_list(
         "filters": filters,
         "filter_objects": get_filter_objects(filters),
         "search": search.strip()[:MAX_SEARCH],
-        "max_search": MAX_SEARCH,
         "search_fields": {key: SEARCH_FIELDS[name] for name, key in OFFERED_KEYS.items()},
         "error": error,
         **get_views_context(request, filters),

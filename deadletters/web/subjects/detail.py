@@ -15,7 +15,6 @@ from django.views.decorators.http import require_safe
 from deadletters.base import permissions
 from deadletters.base.display.sections import load_section
 from deadletters.base.exceptions import error_message
-from deadletters.base.fields import MAX_NOTE
 from deadletters.base.filters import Cursor, LetterFilter
 from deadletters.base.source_permissions import get_allowed_sources, has_permission
 from deadletters.letters.queries import counts
@@ -144,7 +143,6 @@ def get_page_context(
         "refusal": refusal,
         "note_url": build_subject_url("subject_add_note", subject_type, subject_id),
         "note_key": subject_key,
-        "max_note": MAX_NOTE,
         "offers_hold": True,  # A letter can arrive after the page has loaded, and a poll does not replace the form.
         "can_add_note": has_permission(request.user, permissions.ADD_NOTE) and not refusal,
         "can_purge_notes": may_purge_subject_notes(request.user, subject_type, subject_id),

@@ -1,4 +1,4 @@
-// Apply filters on change, prevent double submits of data-once forms, and save a note with Ctrl+Enter.
+// Apply filters on change, prevent double submits of data-once forms, and save and confirm a note.
 "use strict";
 {
   // A text input reports its change when the user has moved on, and loading a page would discard what they do next.
@@ -45,6 +45,12 @@
     if (!event.target.matches("#note-text")) return;
     event.preventDefault();
     event.target.form.querySelector("button").click();
+  });
+
+  // The buttons of an empty note form are hidden, so the one that was pressed cannot get the focus back.
+  document.addEventListener("note-shown", ({ detail }) => {
+    deadletters.toast(detail.message);
+    if (document.activeElement === document.body) document.getElementById("note-text")?.focus({ preventScroll: true });
   });
 
   addEventListener("pageshow", () => {

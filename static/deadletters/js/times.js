@@ -10,9 +10,9 @@
   // Relative times use the server's clock, because the client's may be wrong.
   const clockOffsetMs = Date.parse(strings.now) - Date.now();
 
-  function formatRelative(timestamp) {
+  function formatRelative(timestamp, isPast) {
     const seconds = Math.trunc((Date.now() + clockOffsetMs - timestamp) / 1000);
-    if (seconds < -2) return strings.future.replace("%s", formatDuration(-seconds));
+    if (seconds < -2 && !isPast) return strings.future.replace("%s", formatDuration(-seconds));
     return seconds < 1 ? strings.justNow : strings.ago.replace("%s", formatDuration(seconds));
   }
 
@@ -39,7 +39,7 @@
 
   function refreshRelativeTimes() {
     for (const time of document.querySelectorAll("time.ago")) {
-      const text = formatRelative(Date.parse(time.dateTime));
+      const text = formatRelative(Date.parse(time.dateTime), time.matches("[data-past] *"));
       if (time.textContent !== text) time.textContent = text;
     }
   }

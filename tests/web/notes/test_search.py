@@ -5,14 +5,16 @@ from html import unescape
 from uuid import uuid4
 
 import pytest
+from django.utils import timezone
 
 from deadletters.groups import rollup
 from deadletters.letters import search_index, services
 from deadletters.models import Note
 from deadletters.notes import services as note_services
 from deadletters.web.search import MAX_ROWS
-from queues import Subject, attribute, handles, send
+from queues import Subject, Terminal, attribute, handles, send
 from queues.masking.text import MASK
+from queues.models import InboxMessage
 from tests.support.draining import drain
 from tests.support.factories import NOON, create_letter
 from tests.support.grouping import create_group
@@ -121,16 +123,46 @@ def test_note_of_a_bulk_action_is_listed_once(page, operator):
     assert "and 39 others" in get_text(find(page, "billing"), "#found-notes")
 
 
-def test_note_on_a_subject_without_a_page_has_no_link(page, operator, settings):
+def test_note_on_a_subject_without_letters_links_to_it_unless_its_id_is_masked(page, operator, settings):
     settings.QUEUES = {**settings.QUEUES, "MASK_PATTERNS": [r"ACCT-\d{6}"]}
-    note_order(operator, "Refund the masked order", order="ACCT-123456")
-    note_services.add_subject_note(subject_type="order", subject_id="9", text="Refund the unknown order", user=operator)
+    for order in ("ACCT-123456", "9"):
+        note_services.add_subject_note(subject_type="order", subject_id=order, text="Refund", user=operator)
 
     response = find(page, "refund")
 
     assert len(list_texts(response)) == 2
-    assert not get_links(response, "#found-notes a")
+    assert get_links(response, "#found-notes a") == ["/subject/?type=order&id=9"]
+    assert "Refund" in get_text(page.get("/subject/?type=order&id=9"), "#notes")
     assert "123456" not in response.text
+
+
+@pytest.mark.parametrize("is_noted_first", [True, False])
+def test_note_does_not_name_a_subject_whose_id_a_letter_masks(page, operator, handlers, is_noted_first):
+    @handles("test.Ship")
+    def ship(_message):
+        raise attribute(Terminal("no"), Subject("order", "87372-1144"))
+
+    def fail():
+        send("test.Ship", {"password": "87372-1144"})
+        drain()
+        search_index.update_index()
+
+    def add_note():
+        note_services.add_subject_note(subject_type="order", subject_id="87372-1144", text="Refunded", user=operator)
+
+    for step in (add_note, fail) if is_noted_first else (fail, add_note):
+        step()
+
+    assert list_texts(find(page, "refunded"))
+    assert "87372" not in find(page, "refunded").text
+
+
+def test_note_that_is_dated_by_a_faster_clock_is_not_in_the_future(page):
+    letter = create_letter(subjects=[("order", "7")])
+    Note.objects.create(dead_letter=letter, text="New", author="ada", written_at=timezone.now() + timedelta(hours=1))
+
+    for url in (letter.get_absolute_url(), "/subject/?type=order&id=7"):
+        assert get_text(select(page.get(url), "#notes time")[0]) == "just now"
 
 
 def test_masked_value_cannot_be_guessed(page, operator):
@@ -183,3 +215,7 @@ def test_note_on_a_retrying_subject_names_it_unless_its_message_masks_the_id(pag
     for response in (find(page, "refunded"), find(page, "")):
         assert get_links(response, "#found-notes a") == links
         assert ("87372" in response.text) is bool(links)
+
+    InboxMessage.objects.all().delete()
+
+    assert get_links(find(page, "refunded"), "#found-notes a") == links
