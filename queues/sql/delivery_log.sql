@@ -84,7 +84,8 @@ BEGIN
     INSERT INTO delivery_log (source, message_id, message_type, cycle, attempt, outcome, failure_message,
                               failure_detail, started_at, duration_ms, worker, generation)
     SELECT e.source, e.message_id, coalesce(e.message_type, ''), coalesce(e.cycle, 1), e.attempt, e.outcome,
-           e.failure_message, nullif(e.failure_detail, 'null'::jsonb), e.started_at, greatest(e.duration_ms, 0),
+           e.failure_message, nullif(e.failure_detail, 'null'::jsonb), e.started_at,
+           CASE WHEN e.duration_ms < 0 THEN 0 ELSE e.duration_ms END,  -- greatest() would turn NULL into 0.
            e.worker, coalesce(e.generation, '')
       FROM jsonb_to_recordset(p_events) AS e(source text, message_id uuid, message_type text, cycle integer,
            attempt integer, outcome text, failure_message text, failure_detail jsonb, started_at timestamptz,

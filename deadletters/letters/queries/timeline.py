@@ -260,7 +260,7 @@ def _build_attempt_event(entry: DeliveryLogEntry, secrets: Secrets) -> Event:
     ended_at = entry.logged_at
     if entry.outcome == OutcomeKind.SUPERSEDED:  # The message made no attempt.
         return Event(at=ended_at, kind=entry.outcome, title=outcome)
-    if entry.duration_ms is not None:
+    if entry.duration_ms is not None and entry.outcome != OutcomeKind.WORKER_LOST:  # 0.9.0 stored 0 for these.
         outcome = _("%(outcome)s after %(duration)s ms") % {"outcome": outcome, "duration": f"{entry.duration_ms:,}"}
         if entry.started_at is not None:
             ended_at = min(ended_at, entry.started_at + timedelta(milliseconds=entry.duration_ms))

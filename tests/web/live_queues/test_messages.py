@@ -13,7 +13,7 @@ from deadletters.live_queues.queries import messages
 from deadletters.models import DeadLetter, OperatorAction
 from queues import Delay, handles, send
 from queues.core.sources import STOPPED_UNTIL
-from queues.models import Destination, InboxMessage
+from queues.models import DeliveryLogEntry, Destination, InboxMessage
 from tests.support.draining import drain
 from tests.support.factories import create_letter
 from tests.support.html import HTMX, get_form_data, get_invalid_fields, get_links, get_text, select, select_one
@@ -341,3 +341,15 @@ def test_message_behind_a_stopped_one_shows_no_time(page):
     response = page.get(message_url(create_message(stream_id=stream_id)))
 
     assert not select(select_one(response, "[data-behind]"), "time")
+
+
+@pytest.mark.parametrize(("outcome", "has_duration"), [("worker_lost", False), ("failure", True)])
+@pytest.mark.parametrize("attempts", [1, 2])
+def test_lost_attempt_has_no_duration_although_an_earlier_version_stored_zero(page, outcome, has_duration, attempts):
+    message_id = uuid4()
+    for attempt in range(1, attempts + 1):
+        DeliveryLogEntry.objects.create(
+            source="wh_inbox", message_id=message_id, attempt=attempt, outcome=outcome, duration_ms=0
+        )
+
+    assert ("0 ms" in get_text(page.get(message_url(message_id)), "#timeline")) is has_duration

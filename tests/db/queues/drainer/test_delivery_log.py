@@ -1,6 +1,10 @@
 """The attempts that the delivery log records in each mode."""
 
+import json
+from uuid import uuid4
+
 import pytest
+from django.db.models.functions import Now
 
 from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter
@@ -8,7 +12,6 @@ from queues import Delay, Terminal, handles, send
 from queues.core.sources import INBOX, PERSPECTIVES, SHORT_NAMES, STOPPED_UNTIL
 from queues.models import DeliveryLogEntry, Stream
 from queues.models.messages import MODELS
-from queues.store.controls import run_now
 from tests.support.claims import report_worker
 from tests.support.draining import drain
 from tests.support.sources import always_fail
@@ -53,9 +56,9 @@ def test_success_is_logged_by_default_only_after_a_failure(handlers, db, atomic,
         if errors:
             raise errors.pop()
 
-    message_id = send(message_type, 1).message_id
+    send(message_type, 1)
     drain()
-    run_now(INBOX, message_id)
+    MODELS[INBOX].objects.update(scheduled_for=Now())
     drain()
 
     entries = DeliveryLogEntry.objects.order_by("id").values_list("message_type", "outcome")
@@ -110,7 +113,7 @@ def test_expired_lease_is_logged_once_as_an_attempt_that_may_not_have_started(
 
     assert work.logged() == ([] if mode == "off" else [(1, "worker_lost"), (2, "success")])
     for entry in DeliveryLogEntry.objects.filter(outcome="worker_lost"):
-        assert entry.started_at is None
+        assert (entry.started_at, entry.duration_ms) == (None, None)
         assert "may not have started" in entry.failure_message
 
 
@@ -126,6 +129,7 @@ def test_recorded_start_is_logged_once_although_the_next_workers_are_killed_afte
     assert [entry for entry in work.logged() if entry[1] != "success"] == [(1, "worker_lost")]
     entry = DeliveryLogEntry.objects.get(outcome="worker_lost")
     assert entry.started_at is not None
+    assert entry.duration_ms is None
     assert "may not have started" not in entry.failure_message
 
 
@@ -167,3 +171,11 @@ def test_expired_lease_is_claimed_even_if_the_log_cannot_be_written(inbox, sql):
     inbox.start_and_crash()
 
     assert inbox.drain().counts == {"success": 1}
+
+
+def test_duration_is_not_negative_if_the_clock_was_set_back(sql):
+    entry = {"source": INBOX, "message_id": str(uuid4()), "attempt": 1, "outcome": "failure", "duration_ms": -5}
+
+    sql("SELECT queues_append_delivery_log(%s)", json.dumps([entry]))
+
+    assert DeliveryLogEntry.objects.get().duration_ms == 0
