@@ -37,7 +37,7 @@ class Source(models.TextChoices):
 class WorkRow(NamedRow):
     """A queued or running message. The row is deleted when the message succeeds or is dead-lettered.
 
-    Some columns, such as `partition_number` and `priority`, exist only to match the schema of Whizbang.
+    Some columns, such as `partition_number`, exist only to match the schema of Whizbang.
 
     Attributes:
         attempts: The number of all attempts so far. Only `attempts - delays - releases` count towards `max_attempts`.
@@ -49,6 +49,7 @@ class WorkRow(NamedRow):
         started_at: When the current attempt started. Normally None, because attempts are recorded when they end. It is
             set for a retry after a crash. It is also set if the handler has only one attempt and runs outside the
             message's transaction.
+        priority: Set once an operator has chosen Run now, so that a success is logged. It does not affect the order.
         position: Insertion order, which is also the delivery order within a stream. Older events that a perspective
             must catch up on have negative positions, so that they precede newly appended events.
         delays: The number of attempts in which the handler raised `Delay` to run again later.

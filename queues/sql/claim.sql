@@ -45,7 +45,7 @@ SELECT w.{{id}} AS message_id, w.position, w.stream_id, {{type}} AS message_type
        coalesce(w.failure_reason, {{FailureReason.UNKNOWN}}) AS failure_reason,
        w.max_attempts, w.max_delays, w.dead_letter_id,
        {{bytes}} AS body_bytes, w.started_at IS NOT NULL AS was_started,
-       w.stream_id IS NOT NULL AND {{is_periodic}} AS is_periodic
+       w.stream_id IS NOT NULL AND {{is_periodic}} AS is_periodic, w.priority IS NOT NULL AS is_expedited
   FROM {{work}} w;
 
 -- Ends the lease on streams that the caller has locked, and gives each stream the lane and due time of its next

@@ -111,7 +111,8 @@ BEGIN
     RETURN 'revoked';
 END $$;
 
--- Makes a stopped or delayed message due immediately, without changing its attempt count.
+-- Makes a stopped or delayed message due immediately, without changing its attempt count. It also sets priority, which
+-- makes the drainer log the message's success, because an operator is waiting for the result.
 --
 -- Returns 'due', 'waiting' (already due), 'in_flight' (being processed), or NULL if not found.
 -- Lock order: the stream, then the message.
@@ -139,6 +140,6 @@ BEGIN
     -- The message is not running. Make its stream due, and then the message itself.
     UPDATE wh_streams s SET due_at = v_now
      WHERE s.queue = v_stream.queue AND s.stream_id = v_stream.stream_id AND s.due_at > v_now;
-    UPDATE {{work}} w SET scheduled_for = v_now WHERE w.{{id}} = p_message AND w.scheduled_for > v_now;
-    RETURN CASE WHEN FOUND THEN 'due' ELSE 'waiting' END;
+    UPDATE {{work}} w SET scheduled_for = least(w.scheduled_for, v_now), priority = 1 WHERE w.{{id}} = p_message;
+    RETURN CASE WHEN v_row.scheduled_for > v_now THEN 'due' ELSE 'waiting' END;
 END $$;
