@@ -19,11 +19,11 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from deadletters.base.display.sections import load_section
-from deadletters.base.labels import display_name
+from deadletters.base.labels import display_name, get_title
 from deadletters.conf import conf
 from deadletters.lifecycle.decisions import choose_policies
-from deadletters.lifecycle.rules import CANARY_INTERVAL, MAX_DELAY, MAX_WAIT
-from deadletters.models import Decision, PolicyMode, RecoveryPolicy
+from deadletters.lifecycle.rules import CANARY_INTERVAL, MAX_DELAY, MAX_WAIT, ORDINARY_CAUSES
+from deadletters.models import Decision, PolicyMode, RecoveryPolicy, RecoveryStatus
 from deadletters.models.letters import LetterFacts
 from deadletters.models.recovery import EXPIRED_CAUSE, DeployRetry
 from deadletters.recovery.policies import known, order
@@ -157,6 +157,7 @@ class Preview:
             elif decision is Decision.AWAITS_HANDLER:
                 # No worker knew the task. Even under a manual policy, the letter is sent once a worker knows it.
                 yield _("It still recovers %(letters)s once a worker has the task.") % self._format_letters(count)
+        yield from self._describe_other_causes()
         if unparsed := self.simulation.counts.get(Effect.UNPARSED):
             text = _("It may also apply to %(letters)s whose error no worker has parsed yet.")
             yield text % self._format_letters(unparsed)
@@ -164,6 +165,24 @@ class Preview:
             yield _("It lets other policies send %(letters)s.") % self._format_letters(sent_by_others)
         if gained := self._count_gained_by_repeat_mode():
             yield _("The last mode would also send %(letters)s.") % self._format_letters(gained)
+
+    def _describe_other_causes(self) -> Iterator[str]:
+        """Yield a sentence for each cause whose open letters an automatic policy matches only if it names the cause."""
+        policy = self.policy
+        if policy.cause or not policy.is_automatic:
+            return
+        letters = known.select_letters(policy.source, policy.message_type).annotate(known_cause=_CAUSE)
+        letters = letters.filter(recovery_status=RecoveryStatus.PENDING).exclude(known_cause__in=ORDINARY_CAUSES)
+        sample = letters.values_list("known_cause", flat=True)[: known.SAMPLE_SIZE]
+        for cause in load_section("policy causes", lambda: sorted(set(sample))).value or ():
+            with_cause = copy(policy)
+            with_cause.cause = cause
+            simulation = simulate(PolicyChange(before=None, after=with_cause), self.policies)
+            if count := simulation.decisions.total():
+                yield _(
+                    "It leaves out %(letters)s. To include such letters, set “How the task failed” to “%(cause)s” "
+                    "under “More conditions”, here or in a second policy."
+                ) % {"letters": format_open_letters(count, simulation), "cause": get_title(cause)}
 
     def describe_sends(self) -> Iterator[str]:
         """Yield sentences that say how often, and for how long, the policy sends a letter."""

@@ -420,3 +420,44 @@ def test_change_of_mode_moves_a_policy_and_its_generated_name_follows(editor):
 
     editor.save(charge, mode="recover")
     assert list(RecoveryPolicy.objects.filter(is_default=False)) == [broad, charge]
+
+
+def test_preview_says_how_to_include_the_terminal_letters_that_it_leaves_out(editor, worker):
+    for number in range(3):
+        worker.fail(id=str(number), source_reason="terminal")
+    DeadLetter.objects.exclude(source_reason="terminal").delete()
+    worker.fail(id="other task", type="billing.refund", source_reason="terminal")
+
+    text = get_text(editor.post(), "#policy-letters")
+    advised = editor.post(cause="terminal")
+
+    assert "leaves out 3 open letters" in text
+    assert f"“{get_text(advised, '#id_cause [selected]')}”" in text
+    assert "3 open letters will be sent" in get_text(advised, "#policy-letters")
+    assert "leaves out" not in get_text(advised, "#policy-letters")
+
+
+def test_preview_counts_each_cause_that_it_leaves_out(page_editor):
+    for cause in ("attempts_exhausted", "terminal", "unreadable", "unreadable"):
+        create_letter(cause=cause)
+
+    text = get_text(page_editor.post(source="", message_type=""), "#policy-letters")
+
+    assert "leaves out 1 open letter" in text
+    assert "leaves out 2 open letters" in text
+
+
+@pytest.mark.parametrize("case", ["manual", "another error", "an earlier policy", "given up", "masked task"])
+def test_preview_leaves_out_no_letter_that_its_cause_would_not_include(page_editor, worker, case):
+    task = f"billing.charge://shop:{uuid4().hex}@broker" if case == "masked task" else "billing.charge"
+    worker.fail(id="terminal", type=task, source_reason="terminal")
+    values = {
+        "manual": {"mode": "manual", "_preview": ""},
+        "another error": {"error_class": "OtherError"},
+    }.get(case, {})
+    if case == "an earlier policy":
+        page_editor.save(name="theirs", cause="terminal", mode="manual")
+    elif case == "given up":
+        DeadLetter.objects.update(recovery_status=RecoveryStatus.PERMANENTLY_FAILED)
+
+    assert "leaves out" not in get_text(page_editor.post(message_type="billing.charge*", **values), "#policy-letters")
