@@ -141,14 +141,9 @@ class AddUserForm(AdminUserCreationForm):  # type: ignore[type-arg]
 
     groups = RolesField("A user without a role can see nothing. A Lead also gets staff status, to use this admin.")
 
-    def save(self, commit: bool = True) -> User:
-        self.instance.is_staff = any(group.name == LEADS for group in self.cleaned_data["groups"])
-        user: User = super().save(commit)
-        return user
-
 
 class ChangeUserForm(UserChangeForm):  # type: ignore[type-arg]
-    groups = RolesField("A Lead also needs staff status to add legal holds and alert rules.")
+    groups = RolesField("A new Lead also gets staff status, and keeps it if you remove the role.")
 
 
 class UserAdmin(AuditMixin, auth_admin.UserAdmin):  # type: ignore[type-arg]
@@ -168,6 +163,13 @@ class UserAdmin(AuditMixin, auth_admin.UserAdmin):  # type: ignore[type-arg]
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[User]:
         return super().get_queryset(request).prefetch_related("groups")
+
+    def save_model(self, request: HttpRequest, obj: Any, form: Any, change: bool) -> None:
+        """Give a new Lead the staff status that legal holds and alert rules need, unless the form has removed it."""
+        added_groups = set(form.cleaned_data["groups"]) - set(form.initial.get("groups", ()))
+        if "is_staff" not in form.changed_data and any(group.name == LEADS for group in added_groups):
+            obj.is_staff = True
+        super().save_model(request, obj, form, change)
 
     def name(self, user: User) -> str:
         return user.get_full_name()

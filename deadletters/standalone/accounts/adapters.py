@@ -19,6 +19,7 @@ from django.shortcuts import redirect
 
 from deadletters.audit.log import Actor, record_refusal
 from deadletters.base.display import visits
+from deadletters.base.permissions import LEADS
 from deadletters.base.requests import get_client_address
 from deadletters.standalone.accounts import sessions
 from queues.logs import get_logger
@@ -124,6 +125,9 @@ class OIDCAdapter(DefaultSocialAccountAdapter):  # type: ignore[misc]  # allauth
         user = super().save_user(request, sociallogin, form)
         groups = {group.name: group for group in Group.objects.filter(name__in=settings.OIDC_GROUPS)}
         user.groups.add(*groups.values())
+        if LEADS in groups:
+            user.is_staff = True
+            user.save(update_fields=["is_staff"])
         if missing := sorted(set(settings.OIDC_GROUPS) - set(groups)):
             log.warning("oidc_groups_missing", groups=missing)
         return user

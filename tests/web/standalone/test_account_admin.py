@@ -80,16 +80,31 @@ def test_new_lead_can_add_legal_holds_and_alert_rules(admin_client, signed_in):
         assert signed_in(lead).get(url).status_code == 200
 
 
-def test_change_form_offers_the_roles_and_grants_no_staff_status(admin_client, user):
+def test_user_who_becomes_a_lead_can_add_legal_holds(admin_client, signed_in, user):
     url = f"/admin/auth/user/{user.pk}/change/"
     page = admin_client.get(url)
 
     admin_client.post(url, get_form_data(page, "#user_form") | {"groups": get_leads().pk})
 
     assert len(select(page, ".roles label")) == len(GROUPS)
-    user.refresh_from_db()
-    assert list(user.groups.all()) == [get_leads()]
-    assert not user.is_staff
+    assert entries.get()[2]["is_staff"] == "True"
+    assert signed_in(user).get("/admin/deadletters/legalhold/add/").status_code == 200
+
+
+@pytest.mark.parametrize(
+    ("old_role", "was_staff", "new_role"),
+    [("Viewers", False, "Operators"), ("Leads", False, "Leads"), ("Leads", True, "Leads"), ("Viewers", True, "Leads")],
+)
+def test_staff_status_stays_off_unless_a_user_without_it_becomes_a_lead(admin_client, old_role, was_staff, new_role):
+    user = create_user("sam", old_role, is_staff=was_staff)
+    url = f"/admin/auth/user/{user.pk}/change/"
+    data = get_form_data(admin_client.get(url), "#user_form")
+    data.pop("is_staff", None)
+
+    response = admin_client.post(url, data | {"groups": Group.objects.get(name=f"Deadletters {new_role}").pk})
+
+    assert response.status_code == 302
+    assert not User.objects.get(pk=user.pk).is_staff
 
 
 def test_list_shows_roles_and_finds_users_by_them(admin_client, user):
