@@ -40,6 +40,7 @@ from deadletters.connectors.importing.matching import (
 from deadletters.connectors.importing.rows import RowBuilder
 from deadletters.connectors.importing.sightings import Side
 from deadletters.connectors.receipts import find_tokens
+from deadletters.lifecycle.rules import HELD, OPEN
 from deadletters.models import DeadLetter, MessageSuccess
 from deadletters.subjects import erased, holds, scan, secret_ids
 from queues import hooks
@@ -61,6 +62,7 @@ VALUES (%s, %s, statement_timestamp())
 class ImportOutcome(StrEnum):
     CREATED = "created"
     REOPENED = "reopened"
+    CLOSED = "closed"  # The failure was recorded, but its letter is closed, as when an operator has given it up.
     DUPLICATE = "duplicate"
 
 
@@ -84,7 +86,7 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
     """Create or reopen the letters of imported messages, and return one result for each message, in order.
 
     Any content can be stored: an unreadable body is kept as bytes, and overlong error text is truncated.
-    A result has the `dead_letter_id`, and the `outcome` "created", "reopened" or "duplicate".
+    A result has the `dead_letter_id`, and the `outcome` "created", "reopened", "closed" or "duplicate".
 
     Locks: those of `lock_imports`, then letters in id order, then the connector's state.
     """
@@ -147,7 +149,20 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
         hooks.wake()  # Run the application's dead-letter hooks.
     if counts[ImportOutcome.REOPENED]:
         wakeups.wake_dispatcher()  # A recovery run may be waiting for the results of these letters.
-    return [results[index] for index in range(len(messages))]
+    return _mark_closed([results[index] for index in range(len(messages))])
+
+
+def _mark_closed(results: list[StoredMessage]) -> list[StoredMessage]:
+    """Replace the outcome `REOPENED` for the letters that an earlier give-up or a later success has closed again."""
+    reopened = {result for result in results if result.outcome is ImportOutcome.REOPENED}
+    letters = DeadLetter.objects.filter(pk__in=[result.dead_letter_id for result in reopened])
+    closed_ids = set(letters.exclude(recovery_status__in=(OPEN, HELD)).values_list("pk", flat=True))
+    return [
+        result._replace(outcome=ImportOutcome.CLOSED)
+        if result in reopened and result.dead_letter_id in closed_ids
+        else result
+        for result in results
+    ]
 
 
 def _store_one_per_letter(builder: RowBuilder, arrivals: dict[int, Arrival]) -> dict[int, StoredMessage]:

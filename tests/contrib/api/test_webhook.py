@@ -6,7 +6,7 @@ from base64 import b64encode
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 import pytest
 from django.db.models.functions import Now
@@ -16,6 +16,7 @@ from deadletters.connectors.importing.jsonlines import parse_line
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import get_connectors
 from deadletters.connectors.webhook import WebhookConnector
+from deadletters.letters.services import change_letter
 from deadletters.models import DeadLetter, OperatorAction, RecoveryStatus
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues.core.exceptions import NotReady, PublishUnconfirmed
@@ -282,3 +283,26 @@ def test_endless_response_times_out(webhook):
 def test_invalid_option_is_rejected(options):
     with pytest.raises(ValueError, match=next(iter(options))):
         WebhookConnector("billing", **{"url": "https://host/", "secret": WEBHOOK_SECRET, **options})
+
+
+@pytest.mark.parametrize(
+    ("actions", "outcome", "status"),
+    [
+        (["give_up"], "closed", RecoveryStatus.PERMANENTLY_FAILED),
+        (["give_up", "reopen"], "reopened", RecoveryStatus.PENDING),
+        (["hold"], "reopened", RecoveryStatus.HELD),
+    ],
+)
+def test_outcome_says_whether_another_failure_leaves_the_letter_closed(
+    reporter, webhook, admin_user, actions, outcome, status
+):
+    letter_id = reporter.post(PATH, REPORT).json()["dead_letter_id"]
+    for action in actions:
+        change_letter(dead_letter_id=UUID(letter_id), user=admin_user, action=action)
+    other = {"error": "ValueError: no address"}
+
+    assert post_reports(reporter, other, other) == [outcome, "duplicate"]
+
+    letter = DeadLetter.objects.get()
+    assert (letter.recovery_status, letter.occurrence_count) == (status, 2)
+    assert OperatorAction.objects.filter(action="report").count() == 2

@@ -35,7 +35,8 @@ def test_command_imports_from_every_connector_and_is_audited(memory):
 
     result = shell.run("import", "--json")
 
-    assert shell.parse_json_lines(result) == [{"source": "memory", "created": 1, "reopened": 0, "duplicate": 1}]
+    counts = {"created": 1, "reopened": 0, "closed": 0, "duplicate": 1}
+    assert shell.parse_json_lines(result) == [{"source": "memory", **counts}]
     assert OperatorAction.objects.get().action == "import"
 
 
