@@ -271,7 +271,7 @@ def _check_count(count: int | None, waiting: int) -> None:
 
 
 @transaction.atomic
-def pause(*, user: Any, run_id: UUID, reason: str = "") -> None:
+def pause(*, user: Any, run_id: UUID, reason: str = "") -> Cancellation:
     """Stop sending until the run is resumed, and withdraw the recoveries that are still queued."""
     actor, run = _authorize_and_lock(user, run_id)
     # A READY run with `starts_at` has been started, and only waits for its start time or for the dispatcher.
@@ -280,8 +280,9 @@ def pause(*, user: Any, run_id: UUID, reason: str = "") -> None:
     store.update_run(run_id, state=RunState.PAUSED)
     after: dict[str, Any] = {"state": RunState.PAUSED}
     if withdrawn := store.withdraw_items(run_id):
-        after["withdrawn"] = withdrawn
+        after["withdrawn"] = len(withdrawn)
     _audit_and_wake(actor, run, "run_pause", after, reason)
+    return Cancellation(withdrawn=withdrawn)
 
 
 @transaction.atomic

@@ -279,9 +279,9 @@ def skip_waiting_items(run_id: UUID) -> int:
     return batch.update(state=ItemState.SKIPPED, reason=ItemReason.RUN_STOPPED, ended_at=Now())
 
 
-def withdraw_items(run_id: UUID) -> int:
-    """Withdraw the run's recoveries that are still queued, make their items wait again, and return their number."""
-    return len(fetch_value("SELECT deadletters_withdraw_items(%s)", [run_id]))
+def withdraw_items(run_id: UUID) -> frozenset[UUID]:
+    """Withdraw the run's queued recoveries, make their items wait again, and return the IDs of their letters."""
+    return frozenset(fetch_value("SELECT deadletters_withdraw_items(%s)", [run_id]))
 
 
 def time_out_items(run_id: UUID, sent_by: datetime) -> int:

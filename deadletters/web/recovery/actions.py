@@ -109,7 +109,7 @@ def change_state(request: HttpRequest, run_id: UUID) -> HttpResponse:
     cancellation = Cancellation()
     try:
         if action == "pause":
-            services.pause(user=request.user, run_id=run_id, reason=reason)
+            cancellation = services.pause(user=request.user, run_id=run_id, reason=reason)
         elif action == "resume":
             services.resume(user=request.user, run_id=run_id, reason=reason)
         elif action == "end_wait":
@@ -126,7 +126,7 @@ def change_state(request: HttpRequest, run_id: UUID) -> HttpResponse:
 def _describe_state_change(action: str, run: RecoveryRun) -> str:
     """Return the message for a successful action. `run` is the run before the action."""
     if action == "pause":
-        return _("Paused the run. Its letters wait for Resume. Recoveries that were already sent will still complete.")
+        return _("Paused the run. Recoveries that were still queued no longer count as sent, and wait for Resume.")
     if action == "resume":
         return _("Resumed the run.")
     if action == "end_wait":

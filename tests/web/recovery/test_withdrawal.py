@@ -21,6 +21,7 @@ from tests.support.html import get_form_data, select
 from tests.support.protocol import RemoteWorker
 from tests.support.runs import start_run
 from tests.support.scheduling import refreshed
+from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
 
@@ -103,3 +104,22 @@ def test_command_prints_the_counts(letter, command):
     result = json.loads(shell.run(*line.split(), "--json").out)
 
     assert (result["withdrawn"], result["too_late"]) == (1, 0)
+
+
+def test_pausing_a_run_reports_its_cancelled_recoveries(page, letter):
+    response = page.post(get_url("run_action", RecoveryRun.objects.get()), {"action": "pause"})
+
+    assert_reported(response, letter)
+
+
+def test_pause_command_reports_only_the_cancelled_recoveries(letter):
+    run_id = RecoveryRun.objects.get().pk
+    (first,) = shell.parse_json_lines(shell.run("runs", "pause", run_id, "--json"))
+    shell.run("runs", "resume", run_id)
+    dispatch_runs(AMPLE_SECONDS)
+    assert RemoteWorker().claim()
+
+    (second,) = shell.parse_json_lines(shell.run("runs", "pause", run_id, "--json"))
+
+    assert first["withdrawn"] == 1
+    assert "withdrawn" not in second
