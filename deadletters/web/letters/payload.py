@@ -75,7 +75,9 @@ def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
                 max_bytes=MAX_EDITED_BYTES,
             )
             was_previewed = form.mark_previewed()
-            if was_previewed and step in ("save", "recover"):
+            wants_save = step in ("save", "recover")
+            context["is_unsaved"] = wants_save and not was_previewed
+            if wants_save and was_previewed:
                 _save_edit(request, letter, text, form.cleaned_data["reason"], should_recover=step == "recover")
                 return redirect(letter)
         except ValidationError as exc:

@@ -305,8 +305,20 @@ def test_whole_original_can_be_read_after_an_edit_with_its_secrets_masked(page, 
     assert "hunter2" not in response.text
 
 
-def test_diff_has_no_hunk_header(page, edited):
-    response = page.get(f"{edited.get_absolute_url()}versions/2")
+def test_diff_has_no_hunk_header(lead, edited):
+    response = lead.get(f"{edited.get_absolute_url()}versions/2")
 
     assert select(response, ".diff ins")
     assert not select(response, ".diff .gap")
+
+
+@pytest.mark.parametrize("step", ["preview", "save", "recover"])
+def test_saving_a_text_that_was_not_previewed_says_that_nothing_was_saved(lead, letter, step):
+    response = resubmit(lead, letter, preview(lead, letter, with_city("Köln")), step, payload=with_city("Ulm"))
+
+    assert bool(select(response, "#not-saved[role=alert]")) is (step != "preview")
+    assert payload_of(letter)["city"] == "Bonn"
+
+    resubmit(lead, letter, response, "save")
+
+    assert payload_of(letter)["city"] == "Ulm"
