@@ -8,7 +8,7 @@ Moving its mask to the key "comment" would expose it. `restore_secrets` therefor
 rejects the edit if a secret is no longer hidden.
 
 That check runs twice: first with dummy values (*stand-ins*), and then with the secrets. A rejection in the first run
-says nothing about the real values. User input is never compared with a secret.
+says nothing about the real values. An edit never compares user input with a secret.
 
 Throughout this module, `shown` is the output of `queues.masking.documents.mask` for a value, and `parameters` has the
 names of a task's positional arguments (see `common.calls`).
@@ -20,6 +20,7 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import repeat
 from typing import Any
 
@@ -321,6 +322,29 @@ def _refuse(code: str, path: Sequence[str]) -> ValidationError:
 def strip_mask_numbers(text: str) -> str:
     """Replace numbered masks with plain ones."""
     return _NUMBERED_MASK.sub(MASK, text)
+
+
+def diff_masked(
+    before: str, after: str, secrets: Sequence[Mapping[int, Secret]] = (), *, context: int = 3
+) -> Sequence[DiffLine]:
+    """Return the diff of two texts with numbered masks, without the numbers. A mask that has no number is a change.
+
+    `secrets` has the secrets of `before` and of `after`. Pass it only for a user who may reveal them, because the diff
+    would confirm a guess. Without it, all numbered masks are equal.
+    """
+    numbers: dict[str, int] = {}
+
+    def number_by_value(own_secrets: Mapping[int, Secret], match: re.Match[str]) -> str:
+        secret = own_secrets.get(int(match[1]))
+        value = dump_json(secret.value) if secret else ""
+        return f"{MASK}#{numbers.setdefault(value, len(numbers))}#"
+
+    old_secrets, new_secrets = secrets or ({}, {})
+    before = _NUMBERED_MASK.sub(partial(number_by_value, old_secrets), before)
+    after = _NUMBERED_MASK.sub(partial(number_by_value, new_secrets), after)
+    return [
+        replace(line, text=_NUMBERED_MASK.sub(MASK, line.text)) for line in diff_lines(before, after, context=context)
+    ]
 
 
 class _BoundedMatcher(difflib.SequenceMatcher[str]):

@@ -84,11 +84,8 @@ class PatchResult:
 
     def diff(self) -> list[DiffLine]:
         """Return the changed lines, with both old and new secrets masked."""
-        before, after = (
-            editable_json.strip_mask_numbers(editable_json.dump_indented(document))
-            for document in (self.before, editable_json.mask_new_secrets(self.after, self.parameters))
-        )
-        return list(editable_json.diff_lines(before, after, context=2))
+        after = editable_json.dump_indented(editable_json.mask_new_secrets(self.after, self.parameters))
+        return list(editable_json.diff_masked(editable_json.dump_indented(self.before), after, context=2))
 
 
 class Patch:

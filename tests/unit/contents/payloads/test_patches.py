@@ -176,3 +176,10 @@ def test_replacing_a_secret_does_not_confirm_a_guess():
 
     assert (right.is_changed, right.diff()) == (wrong.is_changed, wrong.diff())
     assert "hunter2" not in str(right.diff())
+
+
+def test_secret_that_is_replaced_inside_a_text_is_in_the_diff():
+    result = apply(SECRETS, {"op": "replace", "path": "/url", "value": "https://ann:another7@bank.example"})
+
+    assert [line.text.split('"')[1] for line in result.diff() if line.kind == "added"] == ["url"]
+    assert "another7" not in str(result.diff())
