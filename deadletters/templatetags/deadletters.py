@@ -375,7 +375,7 @@ def subject_and_task(row: Any) -> SafeString:
     names = [display_name(row.message_type)]
     if row.first_subject_type:
         subject_id = mask_subject(row.first_subject_type, row.first_subject_id)
-        names.insert(0, f"{display_name(row.first_subject_type)} {display_name(subject_id)}")
+        names.insert(0, f"{shorten(display_name(row.first_subject_type), 30)} {display_name(subject_id)}")
     return format_html_join(" · ", "<bdi>{}</bdi>", ([shorten(name, 80)] for name in names))
 
 

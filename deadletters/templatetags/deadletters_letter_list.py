@@ -14,7 +14,8 @@ from uuid import UUID
 from django import template
 from django.template.base import FilterExpression, Parser, Token
 from django.urls import reverse
-from django.utils.html import escape
+from django.utils.html import escape, format_html
+from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 
 from deadletters.base.filters import LetterFilter
@@ -72,12 +73,20 @@ class _Status(NamedTuple):
         return self.value == RecoveryStatus.PENDING
 
 
-@register.filter
 def letter_name(row: LetterRow) -> str:
     """Return the masked name that starts a letter's row: its first subject, such as "order 42", or else its task."""
     if row.subject is None:
         return display_name(row.letter.message_type)
     return f"{display_name(row.subject.type)} {display_name(mask_subject(row.subject.type, row.subject.id))}"
+
+
+@register.filter
+def letter_cell(row: LetterRow) -> SafeString:
+    """Return `letter_name` as HTML for a narrow cell, which cuts off a long subject type before it cuts off the ID."""
+    if row.subject is None or len(row.subject.type) <= 8:  # The type keeps about this width in any case.
+        return escape(letter_name(row))
+    parts = display_name(row.subject.type), display_name(mask_subject(row.subject.type, row.subject.id))
+    return format_html('<span class="long-subject"><bdi>{}</bdi> <bdi>{}</bdi></span>', *parts)
 
 
 @register.filter
@@ -120,6 +129,7 @@ def describe_rows(context: template.Context, rows: Sequence[LetterRow]) -> list[
                 "action_url": escape(action_url(letter_id)),
                 "error": get_name(without_module(letter.error_line)) if letter.error_line else _("No error message"),
                 "name": escape(letter_name(row)),
+                "cell": letter_cell(row),
                 "type": get_name(letter.message_type) if row.subject else "",
                 "repeated": _("Failed again") if _has_failed_again(letter) else "",
                 "message": message,

@@ -295,3 +295,14 @@ def test_query_count_does_not_grow_with_letters(page, django_assert_num_queries)
 
     with django_assert_num_queries(len(queries)):
         page.get(large.get_absolute_url())
+
+
+@pytest.mark.parametrize(
+    ("state", "was_tried"),
+    [(ItemState.SKIPPED, False), (ItemState.WAITING, False), (ItemState.SENT, True), (AGAIN, True)],
+)
+def test_only_a_canary_that_was_sent_is_labelled_as_tried(page, state, was_tried):
+    run = create_started(state)
+    run.items.update(is_canary=True)
+
+    assert bool(select(page.get(run.get_absolute_url()), "#items .letter-remark")) is was_tried
