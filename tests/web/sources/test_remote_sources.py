@@ -346,3 +346,13 @@ def test_cleanup_deletes_old_workers_except_the_last_of_a_source():
     periodic_work.cleanup()
 
     assert list(SourceWorker.objects.order_by("pk")) == kept
+
+
+def test_source_waits_for_a_worker_only_while_it_has_a_valid_token(client, lea, token):
+    assert "Waiting" in get_text(client.get(PAGE), "#source-status > .status")
+
+    services.revoke_tokens(user=lea, name="billing")
+    assert "Waiting" not in get_text(client.get(PAGE), "#source-status > .status")
+
+    client.post(f"{PAGE}rotate", get_rotation(client))
+    assert "Waiting" in get_text(client.get(PAGE), "#source-status > .status")
