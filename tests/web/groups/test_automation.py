@@ -224,3 +224,24 @@ def test_policy_is_only_named_to_users_who_cannot_change_it(lead, signed_in, pol
     for client in (lead, signed_in(create_user("otto", "Operators"))):
         (named,) = select(open_group(client), "[data-policy]")
         assert not select(named, "[data-policy] [data-change]")
+
+
+@pytest.mark.parametrize("is_default", [True, False])
+def test_group_names_the_manual_policy_of_its_letter_and_still_offers_automation(lead, is_default):
+    if not is_default:
+        RecoveryPolicy.objects.create(name="By hand", mode="manual")
+    letter = create_letter(cause="attempts_exhausted")
+
+    response = open_group(lead)
+
+    (link,) = select(lead.get(letter.get_absolute_url()), "[data-policy]")
+    assert [each["data-policy"] for each in select(response, ".group-policy")] == [link["data-policy"]]
+    assert "None" not in get_text(response, "#details")
+    assert select(response, f"[data-automation] a[href^='{get_url('policy_add')}']")
+
+
+def test_group_says_none_only_if_its_letter_has_no_policy(lead):
+    letter = RemoteWorker().fail()
+
+    assert "None" in get_text(open_group(lead), "#details")
+    assert not select(lead.get(letter.get_absolute_url()), "[data-policy]")
