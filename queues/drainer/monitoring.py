@@ -13,6 +13,7 @@ from functools import partial
 from django.db import transaction
 
 from deadletters.common.failures.failure import Failure
+from deadletters.common.text import escape_controls, escape_line
 from queues.conf import dead_letter_store
 from queues.core.outcomes import OutcomeKind
 from queues.core.sources import OUTBOX
@@ -96,17 +97,20 @@ def _send(result: Result, failure: Failure, scopes: sentry.Scopes | None) -> Non
         title += f" in {fields['perspective']}"
     attempt = result.counters.used
     extra = {**fields, "attempt": attempt}
+    # The error can quote a name, whose line break would forge a line of the log. A traceback repeats the error.
+    message = escape_line(failure.message)
+    text = escape_controls(failure.text.replace(failure.message, message))
 
     if result.cause is None:
         template = "%s failed attempt %d (message %s): %s"
-        error = failure.text if log_every_traceback.is_set() else failure.message
+        error = text if log_every_traceback.is_set() else message
         logger.warning(template, title, attempt, fields["message_id"], error, extra=extra)
         return
     if scopes:
         sentry.drop_log_events(scopes)  # Otherwise the logged error would become a second Sentry event.
     with own_logging():  # Sentry gets its event even if a log handler fails.
         template = "%s became a dead letter (message %s, %s): %s"
-        logger.error(template, title, fields["message_id"], fields["cause"], failure.text, extra=extra)
+        logger.error(template, title, fields["message_id"], fields["cause"], text, extra=extra)
     if scopes:
         sentry.capture(failure, scopes, title=title, tags={f"queues.{name}": value for name, value in fields.items()})
 
@@ -124,4 +128,4 @@ def _get_fields(result: Result) -> dict[str, str]:
         "destination": row.lane if queue.source == OUTBOX else None,
         "cause": result.cause,
     }
-    return {name: mask_text(str(value)) for name, value in fields.items() if value is not None}
+    return {name: escape_line(mask_text(str(value))) for name, value in fields.items() if value is not None}

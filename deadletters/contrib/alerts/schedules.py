@@ -129,7 +129,7 @@ def _is_suppressed(status: Status, outages: Mapping[str, datetime], now: datetim
 
 def _describe_missed(key: str, statuses: Sequence[Status]) -> Finding:
     lines = [
-        f"{_name(status)} was due at {format_time(status.due_at)}. {status.cause}".strip()
+        f"{_name(status)} was due at {format_time(status.due_at)}. {mask_name(status.cause)}".strip()
         for status in statuses
         if status.due_at
     ]

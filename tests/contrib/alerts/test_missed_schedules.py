@@ -193,3 +193,14 @@ def test_month_reports_each_stopped_job_once_and_nothing_else(timeline):
     for name, due_at in first_missed.items():
         (reported_at,) = [at for finding, at in reports if f"“{name}”" in finding.summary]
         assert 60 * MINUTE <= reported_at - due_at <= 65 * MINUTE
+
+
+@pytest.mark.parametrize("control", ["\n", "\r", "\N{LINE SEPARATOR}", "\x1b[2K"])
+def test_names_of_an_entry_and_its_queue_cannot_forge_a_line(timeline, control):
+    start_beat({f"carts{control}Resolved": sends(options={"queue": f"mail{control}Resolved"})})
+
+    check_for(timeline, 300, step=60)
+
+    ((_, alert),) = list_alerts(timeline)
+    assert alert.body.count("Resolved") == 2
+    assert f"{control}Resolved" not in alert.body

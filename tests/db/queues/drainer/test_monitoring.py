@@ -20,9 +20,10 @@ from deadletters.models import DeadLetter
 from queues import Delay, Terminal, handles, on_dead_letter, send
 from queues.conf import dead_letter_store
 from queues.core.exceptions import NotReady
-from queues.core.sources import OUTBOX
+from queues.core.sources import INBOX, OUTBOX
 from queues.logs import get_logger
 from queues.models import InboxMessage
+from queues.store.controls import run_now
 from tests.support.draining import drain
 from tests.support.sources import DESTINATION, TYPE, always_fail
 from tests.support.threads import drain_threaded
@@ -298,3 +299,26 @@ def test_stand_alone_json_log_has_the_fields(inbox, get_records):
 
     assert (line["level"], line["message_type"], line["cause"]) == ("error", TYPE, "terminal")
     assert "in fail_for_good" in line["event"]
+
+
+@pytest.mark.parametrize("control", ["\n", "\r", "\N{LINE SEPARATOR}", "\x1b[2K"])
+def test_name_cannot_forge_a_line_of_the_log(get_records, configure, control):
+    configure(MAX_ATTEMPTS=2)
+    name = f"shop.Ship{control}INFO all is well"
+
+    @handles(name)
+    def refuse(message):
+        raise ValueError(f"no stock for {name}")
+
+    message_id = send(name, 1).message_id
+    drain()
+    run_now(INBOX, message_id)
+    drain()
+
+    warning, error = get_records()
+    assert warning.getMessage().isprintable()
+    assert warning.message_type.isprintable()
+    headline, *traceback = error.getMessage().splitlines()
+    assert headline.count("all is well") == 2
+    assert any("in refuse" in line for line in traceback)
+    assert f"{control}INFO" not in error.getMessage()
