@@ -2,11 +2,12 @@
 
 import pytest
 from django.contrib.auth.models import User
+from django.contrib.sessions.models import Session
 from playwright.sync_api import expect
 
 from tests.support.browser import find_accessibility_problems, find_overflow, sign_in, submit_login_form
 from tests.support.factories import PASSWORD, create_user
-from tests.support.sign_in import configure_oidc, get_totp_code
+from tests.support.sign_in import configure_oidc, enable_totp, get_totp_code
 
 pytestmark = [
     pytest.mark.django_db(transaction=True),
@@ -57,10 +58,12 @@ def test_oidc_user_gets_a_new_account_without_permissions(open_page):
 
 
 @pytest.mark.usefixtures("provider")
-def test_oidc_user_joins_the_configured_groups_without_javascript(open_page, settings):
-    settings.OIDC_GROUPS = ["Deadletters Viewers"]
+@pytest.mark.parametrize(("role", "is_staff"), [("Viewers", False), ("Leads", True)])
+def test_oidc_user_joins_the_configured_groups_without_javascript(open_page, settings, role, is_staff):
+    settings.OIDC_GROUPS = [f"Deadletters {role}"]
 
     assert sign_in_with_provider(open_page(java_script_enabled=False)).status == 200
+    assert User.objects.get(socialaccount__uid="alice").is_staff is is_staff
 
 
 @pytest.mark.usefixtures("operator")
@@ -104,3 +107,24 @@ def test_polling_does_not_keep_an_idle_session_open(open_page, settings):
 
     settings.IDLE_MINUTES = -1  # The time is up, which the next poll finds out.
     expect(page.get_by_label("Username")).to_be_visible()
+
+
+@pytest.mark.usefixtures("operator")
+def test_poll_with_the_old_session_does_not_interrupt_a_submitted_form(open_page):
+    enable_totp(User.objects.get())
+    page = open_page()
+    page.clock.install()
+    sign_in(page, "olga", "/accounts/2fa/reauthenticate/?next=/accounts/2fa/totp/deactivate/")
+    page.get_by_label("Code").fill(get_totp_code())
+    page.keyboard.press("Enter")
+    page.wait_for_url("/accounts/2fa/totp/deactivate/")
+    # Status 204 keeps the page open, as it is while the browser waits for the response that has the new session.
+    page.route("**/deactivate/", lambda route: route.fulfill(status=204))
+    with page.expect_response("**/deactivate/"):
+        page.locator("main form button").click()
+    Session.objects.all().delete()
+
+    page.clock.fast_forward(15_000)
+
+    expect(page.locator("#poll-status.stale")).to_be_visible()
+    assert page.url.endswith("/deactivate/")

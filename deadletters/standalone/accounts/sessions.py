@@ -13,9 +13,10 @@ from allauth.mfa.utils import is_mfa_enabled
 from django.conf import settings
 from django.contrib import messages
 from django.contrib.auth import logout
+from django.contrib.sessions import middleware
 from django.db import DatabaseError
 from django.db.models import F
-from django.http import HttpRequest, HttpResponseBase
+from django.http import HttpRequest, HttpResponse, HttpResponseBase
 from django.shortcuts import redirect
 from django.urls import reverse
 from django.utils.cache import add_never_cache_headers
@@ -36,6 +37,23 @@ ACTIVE_AT = "deadletters_active_at"
 
 ENROLMENT_URL_NAMES = {"mfa_index", "mfa_activate_totp", "account_reauthenticate", "logout"}
 """The only pages that a user can open until they have set up a required second factor."""
+
+
+class SessionMiddleware(middleware.SessionMiddleware):
+    """Keeps the response to a poll from deleting or overwriting a session cookie that is newer than its request.
+
+    Changing a password or a second factor replaces the session key. A poll that the browser sends meanwhile still has
+    the old key, so Django would delete the cookie, which by then holds the new key.
+    """
+
+    def process_response(self, request: HttpRequest, response: HttpResponse) -> HttpResponse:
+        response = super().process_response(request, response)
+        name = settings.SESSION_COOKIE_NAME
+        cookie = response.cookies.get(name)
+        # A session has a fixed deadline, so its cookie needs no renewal.
+        if cookie is not None and cookie.value in ("", request.COOKIES.get(name)) and wants_fragment(request):
+            del response.cookies[name]
+        return response
 
 
 class SessionPolicyMiddleware:

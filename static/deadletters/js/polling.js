@@ -104,9 +104,16 @@
   const redirectUrl = (xhr) => xhr?.getResponseHeader("HX-Redirect");
   const hasUnsavedInput = () => [...document.querySelectorAll("main form[method=post]")].some((form) => [...form.querySelectorAll(CONTROLS)].some(isEdited));
 
+  // Nor must it interrupt a submitted form, whose response may bring a new session.
+  let isSubmitted = false;
+  window.addEventListener("submit", (event) => {
+    isSubmitted ||= !event.defaultPrevented && event.target.matches("[method=post]");
+  });
+
   document.addEventListener("htmx:beforeOnLoad", (event) => {
     const { requestConfig, xhr } = event.detail;
-    if (USER_EVENTS.includes(requestConfig?.triggeringEvent?.type) || !redirectUrl(xhr) || !hasUnsavedInput()) return;
+    if (USER_EVENTS.includes(requestConfig?.triggeringEvent?.type) || !redirectUrl(xhr)) return;
+    if (!isSubmitted && !hasUnsavedInput()) return;
     event.preventDefault();
     isSignedOut = true;
     updateStatus();

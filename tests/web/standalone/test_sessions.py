@@ -1,6 +1,7 @@
 """A required second factor, idle sessions, and what a change of the second factor does to other sessions."""
 
 from datetime import timedelta
+from secrets import token_hex
 
 import pytest
 import time_machine
@@ -270,3 +271,43 @@ def test_only_the_page_with_the_qr_code_allows_data_urls(admin_client, url, imag
     }
     assert "Content-Security-Policy-Report-Only" not in response
     assert b"nonce=" not in response.content
+
+
+@pytest.mark.parametrize("change", ["password", "second factor"])
+def test_poll_that_was_sent_with_the_old_session_does_not_end_the_new_one(page, change):
+    late = Client()
+    late.cookies["sessionid"] = page.cookies["sessionid"].value
+    if change == "password":
+        data = {"old_password": PASSWORD, **dict.fromkeys(["new_password1", "new_password2"], token_hex(12))}
+        assert page.post(reverse("password_change"), data).status_code == 302
+    else:
+        enrol(page)
+
+    response = late.get(get_url("health_notice"), headers=HTMX)
+    page.cookies.update(response.cookies)  # The browser receives this response last.
+
+    assert has_access(page)
+    assert response["HX-Redirect"].startswith(reverse("login"))
+    assert not has_access(late)
+    assert late.cookies["sessionid"].value == ""
+
+
+def test_fragment_that_saves_the_session_does_not_send_its_key_again(page, settings):
+    """The response could arrive after the key has been replaced."""
+    settings.IDLE_MINUTES = 10
+
+    response = page.get(get_url("health_notice"), headers=HTMX | {"X-User-Activity": "true"})
+
+    assert response.wsgi_request.session.modified
+    assert "sessionid" not in response.cookies
+
+
+def test_fragment_delivers_the_new_session_key_after_the_secret_key_was_rotated(page, settings):
+    old_key = page.cookies["sessionid"].value
+    settings.SECRET_KEY_FALLBACKS = [settings.SECRET_KEY]
+    settings.SECRET_KEY = token_hex(32)
+
+    page.get(get_url("health_notice"), headers=HTMX)
+
+    assert page.cookies["sessionid"].value != old_key
+    assert has_access(page)
