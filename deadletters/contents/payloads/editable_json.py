@@ -319,11 +319,6 @@ def _refuse(code: str, path: Sequence[str]) -> ValidationError:
     return field_error("payload", problems[code] % {"path": excerpt("".join(path), 300)}, code=code)
 
 
-def strip_mask_numbers(text: str) -> str:
-    """Replace numbered masks with plain ones."""
-    return _NUMBERED_MASK.sub(MASK, text)
-
-
 def diff_masked(
     before: str, after: str, secrets: Sequence[Mapping[int, Secret]] = (), *, context: int = 3
 ) -> Sequence[DiffLine]:

@@ -139,13 +139,13 @@ def preview(
     value, _payload = _validate_edit(dead_letter_id, draft, text, row_version, user)
     edited = editable_json.dump_indented(editable_json.mask_new_secrets(value, draft.parameters))
     try:
-        original, _secrets, _is_json = _load_masked(dead_letter_id, 1, max_bytes, draft.parameters)
+        original, secrets, _is_json = _load_masked(dead_letter_id, 1, max_bytes, draft.parameters)
     except DeadLetterPayload.DoesNotExist:  # The letter has never been edited, so the draft is the original.
-        from_original = _diff_versions(draft.text, edited)
+        from_original = editable_json.diff_masked(draft.text, edited)
     except ValidationError as error:  # The original is too large, so show that message in place of the diff.
         from_original = [DiffLine(kind="gap", text=error_message(error))]
     else:
-        from_original = _diff_versions(original, edited)
+        from_original = _diff_versions(dead_letter_id, user, original, edited, [secrets, draft.secrets])
     return EditPreview(from_current=editable_json.diff_lines(draft.text, edited), from_original=from_original)
 
 
@@ -192,7 +192,7 @@ def restore_payload(*, user: Any, dead_letter_id: UUID, version: int, reason: st
 
 
 def compare(*, dead_letter_id: UUID, version: int, with_version: int, user: Any, max_bytes: int) -> Sequence[DiffLine]:
-    """Return the diff from `with_version` to `version`. Masked values are treated as equal.
+    """Return the diff from `with_version` to `version`. Secrets are compared only if `user` may reveal them.
 
     Raises:
         PermissionDenied: The user may not view letters.
@@ -201,13 +201,18 @@ def compare(*, dead_letter_id: UUID, version: int, with_version: int, user: Any,
     """
     authorize(user, permissions.VIEW)
     parameters = versions.get_parameters(dead_letter_id)
-    old, _secrets, _is_json = _load_masked(dead_letter_id, with_version, max_bytes, parameters)
-    new, _secrets, _is_json = _load_masked(dead_letter_id, version, max_bytes, parameters)
-    return _diff_versions(old, new)
+    old, old_secrets, _is_json = _load_masked(dead_letter_id, with_version, max_bytes, parameters)
+    new, new_secrets, _is_json = _load_masked(dead_letter_id, version, max_bytes, parameters)
+    return _diff_versions(dead_letter_id, user, old, new, [old_secrets, new_secrets])
 
 
-def _diff_versions(old: str, new: str) -> Sequence[DiffLine]:
-    return editable_json.diff_lines(editable_json.strip_mask_numbers(old), editable_json.strip_mask_numbers(new))
+def _diff_versions(
+    dead_letter_id: UUID, user: AbstractBaseUser | AnonymousUser, old: str, new: str, secrets: list[dict[int, Secret]]
+) -> Sequence[DiffLine]:
+    source = DeadLetter.objects.values_list("source_table", flat=True).get(pk=dead_letter_id)
+    if all(secrets) and not can_reveal(user, [source]):
+        return [*editable_json.diff_masked(old, new), DiffLine(kind="gap", text=_("Masked values are not compared."))]
+    return editable_json.diff_masked(old, new, secrets)
 
 
 def get_edit_restriction(letter: DeadLetter) -> str:

@@ -203,15 +203,6 @@ def test_unreadable_bytes_can_be_replaced_by_json(lead, sql):
     assert bytes(DeadLetterPayload.objects.get(version=1).envelope_raw) == b"\xff\xfe password=hunter2!"
 
 
-def test_comparison_ignores_secrets(lead):
-    letter = create_letter(payload='{"city": "Bonn", "password": "hunter2!"}')
-    edit(letter, '{"city": "Ulm", "password": "another"}', lead)
-
-    lines = edits.compare(dead_letter_id=letter.pk, version=2, with_version=1, user=lead, max_bytes=10_000)
-    changed = [line.text.strip() for line in lines if line.kind in ("added", "removed")]
-    assert sorted(changed) == ['"city": "Bonn",', '"city": "Ulm",']
-
-
 def test_payload_over_the_size_limit_can_be_replaced_but_not_shown(lead, sql):
     letter = create_letter(payload="{}")
     set_raw(sql, letter, b" " * edits.MAX_PAYLOAD_BYTES + b"{}")
