@@ -75,6 +75,10 @@ ACTIONS = {
     "unmerge_group": (gettext_lazy("Unmerge group"), gettext_lazy("Undid a merge of %(target)s")),
     "note": (gettext_lazy("Note"), gettext_lazy("Added a note")),
     "note_hold": (gettext_lazy("Hold after a note"), gettext_lazy("Held %(target)s for inspection with a note")),
+    "end_operator_hold": (
+        gettext_lazy("End an operator’s hold"),
+        gettext_lazy("Ended an operator’s hold on %(target)s, which a note still holds"),
+    ),
     "subject_note": (gettext_lazy("Subject note"), gettext_lazy("Added a note to a subject of type %(subject_type)s")),
     "delete_note": (gettext_lazy("Delete note"), gettext_lazy("Deleted a note by %(author)s")),
     "edit": (gettext_lazy("Edit payload"), gettext_lazy("Edited the payload of %(target)s")),

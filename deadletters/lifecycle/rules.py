@@ -101,7 +101,12 @@ class Transition(NamedTuple):
 
 
 TRANSITIONS = (
-    Transition(Event.FAIL, tuple(RecoveryStatus), OPEN, "The message has failed."),
+    Transition(
+        Event.FAIL,
+        tuple(RecoveryStatus),
+        OPEN,
+        "The message has failed. If an operator or a run has given up the letter, it stays given up.",
+    ),
     Transition(Event.SEND, (OPEN, HELD), RECOVERING, "An operator, a policy or a build retry starts a recovery."),
     Transition(Event.HOLD, (OPEN, HELD), HELD, "The letter gets a hold."),
     Transition(Event.RELEASE, (OPEN, HELD), OPEN, "A hold ends, or an operator asks for a retry."),
@@ -252,6 +257,7 @@ WARNING_RULES: Mapping[WarningCode, WarningRule] = {
 
 
 HOLD_DECISIONS = {
+    HoldReason.ERASED: Decision.INSPECT,
     HoldReason.RESTORED: Decision.INSPECT,
     HoldReason.INSPECT: Decision.INSPECT,
     HoldReason.NOTED: Decision.INSPECT,

@@ -43,7 +43,7 @@ EARLIEST_TIME = TIMESTAMP_RANGE[0]
 A filter on this time excludes no letter, but lets PostgreSQL use the partial index `wh_dead_letters_newest`.
 """
 
-RETIRED_VERSIONS = (3,)
+RETIRED_VERSIONS = (3, 4)
 """The earlier values of `fingerprints.VERSION`. Letters with a fingerprint of these versions are regrouped."""
 
 _HAS_BLANK_ERROR = Q(error_text=None) | Q(error_text__regex=r"^\s*$")
@@ -122,6 +122,7 @@ class HoldReason(models.TextChoices):
     it was being recovered. Unlike `INSPECT`, which it becomes, it outlasts the failure of that recovery.
     """
 
+    ERASED = "erased", gettext_lazy("Subject erased")
     RESTORED = "restored", gettext_lazy("Database restored")
     INSPECT = "inspect", gettext_lazy("Work may be done")
     NOTED = "noted", gettext_lazy("Note added during recovery")

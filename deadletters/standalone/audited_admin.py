@@ -26,6 +26,7 @@ from django_celery_beat import admin as beat_admin
 from django_celery_beat.models import ClockedSchedule, CrontabSchedule, IntervalSchedule, PeriodicTask, SolarSchedule
 
 from deadletters.audit import log
+from deadletters.base.fields import remove_maxlength
 from deadletters.base.permissions import LEADS
 from deadletters.base.source_permissions import describe_sources
 from deadletters.common.text import truncate
@@ -86,6 +87,11 @@ class AuditMixin(_Admin):
             matches, _may_have_duplicates = super().get_search_results(request, queryset, search_term)
             condition |= Q(pk__in=matches.values("pk"))
         return queryset.filter(condition), False
+
+    def render_change_form(self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any) -> Any:
+        for field in context["adminform"].form:
+            remove_maxlength(field)
+        return super().render_change_form(request, context, *args, **kwargs)
 
     def save_model(self, request: HttpRequest, obj: Model, form: Any, change: bool) -> None:
         if change:  # Keep the old values on the form, where `save_related` finds them.

@@ -40,6 +40,7 @@ from deadletters.connectors.importing.matching import (
 from deadletters.connectors.importing.rows import RowBuilder
 from deadletters.connectors.importing.sightings import Side
 from deadletters.connectors.receipts import find_tokens
+from deadletters.lifecycle.erasure_holds import hold_shared_letters
 from deadletters.lifecycle.rules import HELD, OPEN
 from deadletters.models import DeadLetter, MessageSuccess
 from deadletters.subjects import erased, holds, scan, secret_ids
@@ -141,7 +142,9 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
         for index, result in results.items()
         if result.outcome is ImportOutcome.CREATED and (time := messages[index].sent_at)
     }
-    holds.purge_erased(letter_ids, sent_at)
+    if shared_ids := holds.purge_erased(letter_ids, sent_at):
+        hold_shared_letters(shared_ids, erased.ACTOR)
+        scan.apply_on_arrival(shared_ids)  # Rules give an erased subject only to a letter that has this hold.
 
     counts = Counter(result.outcome for result in results.values())
     if stored := len(messages) - counts[ImportOutcome.DUPLICATE]:

@@ -74,6 +74,10 @@ _NAMING = (Decision.LINKED_TASK, Decision.STREAM_BLOCKED)
 
 # Sentences that come before the main sentence, and say why the system has held the letter.
 _HOLD_NOTES: Mapping[str | None, Any] = {
+    HoldReason.ERASED: _(
+        "One subject was erased, and the letter was kept for another. Edit the payload so that a recovery does not "
+        "recreate the erased data."
+    ),
     HoldReason.RESTORED: _("The database was restored from a backup."),
     HoldReason.NO_OUTCOME: _("No result of the last recovery has arrived."),
     HoldReason.OLDER_RUN: _("A newer run of the schedule has succeeded, but may not have done this run's work."),

@@ -36,7 +36,7 @@ from deadletters.letters.services.inspection import NoteHold, hold_for_note, rec
 from deadletters.letters.services.note_holds import end_operator_holds, find_note_holds
 from deadletters.letters.services.triage import find_refused_retries, get_action, record_changes, save_values
 from deadletters.lifecycle.transitions import Cancellation
-from deadletters.models import DeadLetter, Note
+from deadletters.models import DeadLetter, HoldReason, Note
 from queues.masking.text import mask_text
 from queues.store.controls import database_now
 
@@ -55,7 +55,7 @@ class BulkResult:
         changes: The changes, by letter ID. A letter that needed no change is left out.
         unchanged_ids: The letters that needed no change.
         refused: The letters whose status or warnings do not allow the action.
-        noted_ids: The letters that were skipped because a note holds them.
+        noted_ids: The letters that were skipped because a note or an erasure holds them.
         skipped: The number of skipped letters for each reason. The keys are translated labels.
         started_at: The database time at which the request began.
         cancellation: The recoveries that were cancelled, and those that could no longer be cancelled.
@@ -91,10 +91,11 @@ def adds_recovering(scope: Letters | Matching, action: Action) -> bool:
 
 
 def find_noted(ids: Sequence[UUID], action: Action) -> set[UUID]:
-    """Return the IDs of the letters on which `action` would end the hold of a note."""
+    """Return the IDs of the letters on which `action` would end the hold of a note or an erasure."""
     if "hold_reason" not in action.values:
         return set()
-    return set(find_note_holds(DeadLetter.objects.filter(pk__in=ids)))
+    letters = DeadLetter.objects.filter(pk__in=ids)
+    return {*find_note_holds(letters), *letters.filter(hold_reason=HoldReason.ERASED).values_list("pk", flat=True)}
 
 
 def resolve_selection(scope: Letters | Matching, *, now: datetime, with_recovering: bool = False) -> Sequence[UUID]:
@@ -218,7 +219,7 @@ def bulk_triage(
         skipped += Counter(
             {
                 _("with warnings"): len(refused),
-                _("held by a note"): len(noted_ids),
+                _("held by a note or an erasure"): len(noted_ids),
                 _("of sources that your permission does not cover"): forbidden_count,
                 _("already up to date"): len(allowed) - len(changed),
                 _("gone"): len(batch) - len(letters) - forbidden_count,

@@ -95,7 +95,7 @@ def handle_action(context: Context, *, action: Action) -> int:
         for letter_id in batch:
             changed = changes.get(letter_id, services.ChangeSet())
             if letter_id in noted_ids:
-                _write_outcome(context, letter_id, changed, "skipped: held by a note")
+                _write_outcome(context, letter_id, changed, "skipped: held by a note or an erasure")
             elif letter_id in changes:
                 _write_outcome(context, letter_id, changed)
             else:
@@ -134,7 +134,7 @@ def _confirm_matching(context: Context, action: Action, filters: LetterFilter) -
         context.write_message(released.describe_with_urls())
     noted_count = sum(len(bulk.find_noted(batch, action)) for batch in batched(ids, bulk.MAX_LETTERS))
     if noted_count:
-        context.write_message(f"Skipping {noted_count:,} held by a note. Read the notes, and then release them by ID.")
+        context.write_message(f"Skipping {noted_count:,} held by a note or an erasure. Check and release them by ID.")
     count = len(ids) - noted_count
     context.confirm(f"{action.label} {count:,} dead letter{pluralize(count)}?")
     return ids

@@ -16,6 +16,7 @@ from deadletters import periodic_work
 from deadletters.base.filters import LetterFilter
 from deadletters.base.filters.selection import Letters, Matching
 from deadletters.connectors.importing.storage import store_messages
+from deadletters.contents.errors import fingerprints
 from deadletters.contents.payloads.patches import Patch
 from deadletters.contrib.alerts.models import AlertRule
 from deadletters.contrib.alerts.services import check_rules
@@ -524,7 +525,7 @@ def test_report_does_not_confirm_a_guess_at_a_masked_value():
 
 def test_purge_and_retention_replace_what_a_group_copied(lead, settings):
     settings.DEADLETTERS = {"RETENTION_DAYS": {"recovered": 1}}
-    same_error = {"error_fingerprint": "a" * 16, "error_fingerprint_version": 4}
+    same_error = {"error_fingerprint": "a" * 16, "error_fingerprint_version": fingerprints.VERSION}
     older = create_letter(error="mailbox of Birchwood is full", status=RecoveryStatus.RECOVERED, **same_error)
     sample = create_letter(error=f"mailbox of {NAME} is full", subjects=CUSTOMER, **same_error)
     periodic_work.roll_up_counts()

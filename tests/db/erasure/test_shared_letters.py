@@ -233,3 +233,14 @@ def test_late_report_of_a_shared_failure_is_held_until_both_subjects_are_erased(
     erase(lead, "birch")
     store_messages(memory, [later])
     assert not DeadLetter.objects.exists()
+
+
+def test_release_by_filter_keeps_the_hold(handlers, client):
+    shared = fail_handler("ash", "birch")
+    by_command(client)
+
+    shell.run("release", "--all", "--status", "held", "--yes")
+    assert get_state(shared) == (HELD, "erased")
+
+    shell.run("release", shared.pk)
+    assert get_state(shared) == (OPEN, None)
