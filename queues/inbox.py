@@ -26,11 +26,12 @@ from queues.core.messages import (
     stream_uuid,
     validate,
 )
+from queues.core.outcomes import Terminal
 from queues.core.registry import registry
 from queues.core.sources import INBOX
 from queues.logs import get_logger
 from queues.masking.documents import mask
-from queues.models import ServiceInstance
+from queues.models import ServiceInstance, StreamBlock
 from queues.store.messages import MessageRow, delete_unclaimed, insert
 from queues.workers import wakeups
 
@@ -151,6 +152,7 @@ def send_many(messages: Sequence[NewMessage]) -> list[Receipt]:
 
 def send_rows(rows: Sequence[MessageRow]) -> list[Receipt]:
     """Queue messages that `build_row` has prepared. See `send_many`."""
+    check_not_behind_own_letter(INBOX, rows)
     inserted_ids = insert(rows)
     wakeups.wake_for_types(row.message_type for row in rows if row.message_id in inserted_ids)
     if settings.DEBUG:
@@ -161,6 +163,19 @@ def send_rows(rows: Sequence[MessageRow]) -> list[Receipt]:
         receipts.append(Receipt(message_id=row.message_id, is_new=row.message_id in inserted_ids))
         inserted_ids.discard(row.message_id)  # If an id is repeated, only its first message is new.
     return receipts
+
+
+def check_not_behind_own_letter(queue: str, rows: Sequence[MessageRow]) -> None:
+    """Raise `Terminal` if the caller is a hook, and one of `rows` is for the stream that the hook's letter blocks."""
+    letter = calling.current_letter.get()
+    if letter is None or not (stream_ids := {row.stream_id for row in rows if row.stream_id}):
+        return
+    if StreamBlock.objects.filter(dead_letter_id=letter.id, queue=queue, stream_id__in=stream_ids).exists():
+        raise Terminal(
+            "A hook sent a message to the stream that its own letter blocks. The message would run only after that"
+            " letter's recovery. Send it without a stream, and make the failed handler check that its work is still"
+            " wanted. Then recover this letter."
+        )
 
 
 def explain_missing_handlers(message_types: set[str]) -> Iterator[tuple[str, str]]:

@@ -25,7 +25,7 @@ from queues.core.exceptions import (
 from queues.core.messages import MAX_NAME_LENGTH, MessageType, NewMessage
 from queues.core.outcomes import Terminal
 from queues.core.sources import OUTBOX
-from queues.inbox import Receipt, SendOptions, build_row
+from queues.inbox import Receipt, SendOptions, build_row, check_not_behind_own_letter
 from queues.store import messages
 from queues.transports.base import OutgoingMessage
 from queues.transports.routes import get_transport
@@ -84,6 +84,7 @@ def publish[Payload](
         max_delays=max_delays,
     )
     row = build_row(message, keep_bytes=True)
+    check_not_behind_own_letter(OUTBOX, [row])
     is_new = messages.insert_outgoing(row, destination)
     if is_new:
         wakeups.wake(OUTBOX)

@@ -30,6 +30,8 @@ DEADLINE_CHECK_SECONDS = 0.5
 
 current_headers: ContextVar[Mapping[str, object] | None] = ContextVar("current_headers", default=None)
 """The headers of the message that is being handled. New messages inherit the request IDs among them."""
+current_letter: ContextVar[DeadLetter | None] = ContextVar("current_letter", default=None)
+"""The argument of the hook that is running."""
 is_sending_forbidden: ContextVar[bool] = ContextVar("is_sending_forbidden", default=False)
 """True while a projection, or its on_commit() callback, runs for an old event and lacks `sends_on_replay`."""
 
@@ -39,11 +41,9 @@ def call_with_message(function: Callable[..., object], message: Message | DeadLe
 
     During the call, `current_headers` holds the message's headers, so that new messages can inherit its request IDs.
     """
-    token = current_headers.set(get_headers(message))
-    try:
+    letter = message if isinstance(message, DeadLetter) else None
+    with current_headers.set(get_headers(message)), current_letter.set(letter):
         return call(function, message)
-    finally:
-        current_headers.reset(token)
 
 
 def call_projection(projection: Projection, event: Message) -> object:
