@@ -54,7 +54,7 @@ def delete(request: HttpRequest, note_id: int) -> HttpResponse:
 
 
 def _report_deletion(request: HttpRequest, deletion: Deletion, *, released_count: int) -> None:
-    """Say what was deleted and released, and what remains."""
+    """Describe the deletion, the released letters and those that stay held."""
     sentences = [_("Note deleted.")]
     if released_count:
         text = ngettext("Released %(count)s letter.", "Released %(count)s letters.", released_count)

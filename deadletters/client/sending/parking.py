@@ -373,7 +373,7 @@ class Reader:
 
 
 class Ledger:
-    """What the workers of one spool have parked. They share it in a file, which has a line of JSON for each `add`.
+    """The records that one spool's workers have parked, shared in a file with a line of JSON for each `add`.
 
     Attributes:
         record_ids: The parked records.

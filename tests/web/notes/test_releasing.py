@@ -1,4 +1,4 @@
-"""What ends the hold of a note: never a release by filter, and the note's deletion only on request."""
+"""A release by filter keeps the hold of a note, and deleting the note ends that hold only on request."""
 
 import pytest
 
