@@ -4,8 +4,10 @@ from itertools import count
 
 import pytest
 from django.db import connection, transaction
+from django.db.backends.postgresql.base import Cursor
 from django.db.backends.signals import connection_created
 from psycopg import sql
+from psycopg.rows import dict_row
 
 from queues import handles
 from queues.db import execute, fetch_value
@@ -59,6 +61,21 @@ def set_in_transaction(database):
         set_with_parameter(database)
 
 
+def set_many(database):
+    database.cursor().executemany("SELECT set_config(%s, %s, false)", iter([("app.tenant", TENANT), ("app.b", "c")]))
+
+
+def set_and_read_dictionaries(database):
+    set_with_parameter(database)
+    with database.connection.cursor(row_factory=dict_row) as cursor:
+        assert cursor.execute("SELECT 1 AS one").fetchone() == {"one": 1}
+
+
+def set_after_discard(database):
+    database.cursor().execute("DISCARD ALL")
+    set_with_parameter(database)
+
+
 def set_in_stored_function(database):
     database.cursor().execute("SELECT public.enter_tenant(%s)", [TENANT])
 
@@ -74,7 +91,17 @@ def stored_function():
 
 @pytest.mark.usefixtures("stored_function")
 @pytest.mark.parametrize(
-    "receiver", [set_with_parameter, set_with_function, set_with_psycopg, set_in_transaction, set_in_stored_function]
+    "receiver",
+    [
+        set_with_parameter,
+        set_with_function,
+        set_with_psycopg,
+        set_in_transaction,
+        set_many,
+        set_and_read_dictionaries,
+        set_after_discard,
+        set_in_stored_function,
+    ],
 )
 def test_every_message_of_a_backlog_sees_the_value(on_connect, receiver):
     seen = []
@@ -142,14 +169,21 @@ def test_each_connection_keeps_its_own_value_and_no_statement_is_repeated(on_con
     assert seen == [True] * 30
 
 
-@pytest.mark.parametrize("has_transaction", [False, True])
-def test_local_value_does_not_outlast_its_transaction(on_connect, has_transaction):
+@pytest.mark.parametrize(
+    "statements",
+    [
+        ["SELECT set_config('app.bypass', 'on', true)"],
+        ["BEGIN", "SET LOCAL app.bypass = 'on'", "SAVEPOINT s", "COMMIT"],
+        ["BEGIN", "SET app.bypass = 'on'", "ROLLBACK"],
+        ["SET app.bypass = 'on'", "RESET ALL"],
+        ["SET app.bypass = 'on'", "SET app.bypass = ''"],
+    ],
+    ids="; ".join,
+)
+def test_value_that_the_receiver_has_ended_does_not_return(on_connect, statements):
     def bypass_briefly(database):
-        if has_transaction:
-            with database.connection.transaction():
-                database.cursor().execute("SET LOCAL app.bypass = 'on'")
-        else:
-            database.cursor().execute("SELECT set_config('app.bypass', 'on', true)")
+        for statement in statements:
+            database.cursor().execute(statement)
 
     seen = set()
     handles("test.N")(lambda message: seen.add(read("app.bypass") or ""))
@@ -175,3 +209,17 @@ def test_every_message_sees_the_value_behind_a_pooler(on_connect, monkeypatch):
         connection.close()
 
     assert seen == [TENANT] * 200
+
+
+def test_receiver_keeps_its_cursor_factory(on_connect):
+    class TracingCursor(Cursor):
+        pass
+
+    seen = []
+    handles("test.N")(lambda message: seen.append(connection.connection.cursor_factory))
+    send_numbers(2)
+    on_connect(lambda database: setattr(database.connection, "cursor_factory", TracingCursor))
+
+    drain_threaded()
+
+    assert seen == [TracingCursor] * 2
