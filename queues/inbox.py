@@ -167,14 +167,14 @@ def send_rows(rows: Sequence[MessageRow]) -> list[Receipt]:
 
 def check_not_behind_own_letter(queue: str, rows: Sequence[MessageRow]) -> None:
     """Raise `Terminal` if the caller is a hook, and one of `rows` is for the stream that the hook's letter blocks."""
-    letter = calling.current_letter.get()
-    if letter is None or not (stream_ids := {row.stream_id for row in rows if row.stream_id}):
+    letter_id = calling.hook_letter_id.get()
+    if letter_id is None or not (stream_ids := {row.stream_id for row in rows if row.stream_id}):
         return
-    if StreamBlock.objects.filter(dead_letter_id=letter.id, queue=queue, stream_id__in=stream_ids).exists():
+    if StreamBlock.objects.filter(dead_letter_id=letter_id, queue=queue, stream_id__in=stream_ids).exists():
         raise Terminal(
             "A hook sent a message to the stream that its own letter blocks. The message would run only after that"
             " letter's recovery. Send it without a stream, and make the failed handler check that its work is still"
-            " wanted. Then recover this letter."
+            " wanted."
         )
 
 

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any
+from uuid import UUID
 
 from asgiref.sync import async_to_sync
 
@@ -30,8 +31,8 @@ DEADLINE_CHECK_SECONDS = 0.5
 
 current_headers: ContextVar[Mapping[str, object] | None] = ContextVar("current_headers", default=None)
 """The headers of the message that is being handled. New messages inherit the request IDs among them."""
-current_letter: ContextVar[DeadLetter | None] = ContextVar("current_letter", default=None)
-"""The argument of the hook that is running."""
+hook_letter_id: ContextVar[UUID | None] = ContextVar("hook_letter_id", default=None)
+"""The ID of the letter whose hook, or that hook's on_commit() callback, is running."""
 is_sending_forbidden: ContextVar[bool] = ContextVar("is_sending_forbidden", default=False)
 """True while a projection, or its on_commit() callback, runs for an old event and lacks `sends_on_replay`."""
 
@@ -41,8 +42,8 @@ def call_with_message(function: Callable[..., object], message: Message | DeadLe
 
     During the call, `current_headers` holds the message's headers, so that new messages can inherit its request IDs.
     """
-    letter = message if isinstance(message, DeadLetter) else None
-    with current_headers.set(get_headers(message)), current_letter.set(letter):
+    letter_id = message.id if isinstance(message, DeadLetter) else None
+    with current_headers.set(get_headers(message)), hook_letter_id.set(letter_id):
         return call(function, message)
 
 

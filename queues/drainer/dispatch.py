@@ -162,6 +162,7 @@ def prepare(delivery: Delivery) -> Callable[[], object] | Result:
         # `hook_for` marks an `on_dead_letter` hook, which receives a `DeadLetter` instead of a `Message`.
         argument = _prepare_hook(delivery, message) if handler.hook_for else message
         delivery.headers = get_headers(argument)
+        delivery.hook_letter_id = argument.id if handler.hook_for else None
         unset = get_unset(read_metadata(body.metadata, conf().max_payload_depth)) if handler.declaration else ""
         return _with_tracing(partial(call_with_message, handler.get_entry_point(unset), argument), message)
     except PayloadUnreadable as error:

@@ -1,6 +1,7 @@
 """A hook cannot send a message that would wait behind the hook's own letter."""
 
 import pytest
+from django.db import transaction
 
 from deadletters.letters.services import change_letter, recover
 from deadletters.models import DeadLetter
@@ -93,3 +94,16 @@ def test_other_handlers_may_send_to_a_blocked_stream(cancelled):
     drain()
 
     assert InboxMessage.objects.get().message_type == CANCEL
+
+
+@pytest.mark.django_db(transaction=True)
+def test_send_from_a_callback_is_refused_and_logged(cancelled, caplog):
+    handles(CHARGE)(decline)
+    add_hook(lambda letter: transaction.on_commit(lambda: send(CANCEL, 7, stream="order-7")))
+    send(CHARGE, 7, stream="order-7")
+
+    drain()
+
+    assert not InboxMessage.objects.exists()
+    assert "without a stream" in caplog.text
+    assert send(CANCEL, 7, stream="order-7").is_new
