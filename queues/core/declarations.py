@@ -29,6 +29,10 @@ _SCALARS = (str, int, float, type(None))
 _MAX_INTEGER = 10**4_000
 """Python and Pydantic convert no more than 4,300 digits."""
 _LARGE_LENGTH = 100_000
+_ALIAS_REMEDY = (
+    ". The class writes a key that it does not read. Give the field one alias for both directions, or declare the key"
+    ' as a field. To drop the key instead, set extra="ignore"'
+)
 
 
 class Adapter[T]:
@@ -93,7 +97,8 @@ class Adapter[T]:
         try:
             difference = _find_difference(payload, self._validate(raw))
         except PayloadMismatch as error:
-            return f"the payload does not fit {self.class_name}: {error.problems}"
+            remedy = _ALIAS_REMEDY if "(unknown field)" in error.problems else ""
+            return f"the payload does not fit {self.class_name}: {error.problems}{remedy}"
         if difference is None:
             return ""
         return (

@@ -3,7 +3,7 @@
 `read_schema` returns a graph of `Node`s, which says what a class expects at each place in its JSON. Our validator
 differs from the class's own in three ways:
 
-- It refuses an unknown field, unless the class that would have the field sets `extra`.
+- It refuses an unknown field, unless the class that would have the field sets `extra`, or writes that key itself.
 - It stops at the first invalid item of a collection, because each error takes about 1 kB.
 - It notes the index of each item in `item_indexes`, before a set or a validator can reorder the items.
 """
@@ -15,13 +15,17 @@ from functools import cached_property, partial
 from types import get_original_bases
 from typing import Any, NamedTuple, get_origin, is_typeddict
 
-from pydantic import ValidationError
-from pydantic_core import SchemaValidator, core_schema
+from pydantic import BaseModel, TypeAdapter, ValidationError
+from pydantic_core import InitErrorDetails, SchemaValidator, core_schema
 
 type Schema = Mapping[str, Any]
 
 item_indexes: ContextVar[dict[int, tuple[int, object]]] = ContextVar("item_indexes")
 """Maps the `id()` of each validated item to its index in the JSON, and to the item, so that no ID is reused."""
+
+_unread: ContextVar[Schema] = ContextVar("unread", default=frozendict())
+"""The members of a JSON object that no field has read, until the instance that is built from it has been checked."""
+_ABSENT = sentinel("_ABSENT")
 
 UNKNOWN_FIELD_KINDS = ("extra_forbidden", "unexpected_keyword_argument")
 
@@ -42,11 +46,13 @@ class Field(NamedTuple):
 
     Attributes:
         keys: The keys under which JSON can have the field: its name and its aliases.
+        output_key: The key under which the class writes the field.
         default: The schema that has the field's `default` or `default_factory`. Empty if there is neither.
     """
 
     name: str
     keys: tuple[str, ...]
+    output_key: str
     node: Node
     default: Schema
     is_required: bool
@@ -63,6 +69,8 @@ class Node:
         choices: The members of a union.
         items: The schemas of a collection's items, or of a dictionary's values.
         literals: The JSON values that a `Literal` accepts.
+        computed_keys: The names and aliases of the computed fields.
+        has_serializer: `cls` has a `model_serializer`.
     """
 
     kind: str
@@ -72,6 +80,8 @@ class Node:
     choices: list[Node] = field(default_factory=list)
     items: list[Node] = field(default_factory=list)
     literals: list[object] = field(default_factory=list)
+    computed_keys: set[str] = field(default_factory=set)
+    has_serializer: bool = False
 
     @cached_property
     def options(self) -> list[Node]:
@@ -81,12 +91,25 @@ class Node:
     @cached_property
     def fields_by_key(self) -> dict[str, Field]:
         """The fields by name and alias. An alias takes precedence over another field's name."""
-        return {each.name: each for each in self.fields} | {key: each for each in self.fields for key in each.keys}
+        by_name = {key: each for each in self.fields for key in (each.name, each.output_key)}
+        return by_name | {key: each for each in self.fields for key in each.keys}
 
     @cached_property
     def is_guarded(self) -> bool:
         """True for a class that leaves it to us to refuse unknown fields."""
         return self.cls is not None and _is_guarded(self.cls, self.config or {})
+
+    @property
+    def writes_other_keys(self) -> bool:
+        """True for a guarded model or dataclass whose own JSON can have keys that it does not read."""
+        if not self.is_guarded or self.kind == "typed-dict":
+            return False
+        has_one_way_alias = any(each.output_key not in each.keys for each in self.fields)
+        return has_one_way_alias or self.has_serializer or bool(self.computed_keys)
+
+    @cached_property
+    def adapter(self) -> TypeAdapter[object]:
+        return TypeAdapter(self.cls)
 
     @property
     def is_container(self) -> bool:
@@ -115,6 +138,9 @@ def read_schema(root: Schema) -> tuple[Node, dict[int, Node]]:
         if node.kind in _FIELDS_KINDS:
             node.cls, node.config = owner.get("cls"), owner.get("config")
             node.fields = [_read_field(name, each, read(each["schema"])) for name, each in _list_fields(schema)]
+            node.has_serializer = "serialization" in owner
+            for each in schema.get("computed_fields", ()):
+                node.computed_keys |= {each["property_name"], each.get("alias") or each["property_name"]}
         node.items = list(map(read, _list_items(schema)))
         node.choices = list(map(read, _list_choices(schema)))
         if node.kind == "literal":
@@ -167,7 +193,8 @@ def _read_field(name: str, schema: Schema, node: Node) -> Field:
     paths = alias if isinstance(alias, list) else [alias]
     keys = tuple(path[0] if isinstance(path, list) else path for path in paths)
     default = schema["schema"] if schema["schema"]["type"] == "default" else {}
-    return Field(name, keys, node, default, is_required=not default and schema.get("required", True))
+    output_key = schema.get("serialization_alias", name)
+    return Field(name, keys, output_key, node, default, is_required=not default and schema.get("required", True))
 
 
 def _is_guarded(cls: type, config: Schema) -> bool:
@@ -198,7 +225,10 @@ def build_validator(root: Schema, nodes: Mapping[int, Node], *, stops_at_missing
         if ref and ref not in expanding and not _unwrap(schema, definitions)[1]:
             # Expand a type alias in place. As a definition, it would not be strict inside a strict class.
             return adapt(_without_ref(definitions[ref]), (*expanding, ref))
-        adapted = _adapt_one(_map_nested(schema, partial(adapt, expanding=expanding)), schema, nodes.get(id(schema)))
+        adapted = _map_nested(schema, partial(adapt, expanding=expanding))
+        if schema["type"] in ("model", "dataclass"):
+            return _adapt_class(adapted, schema, nodes.get(id(_unwrap(schema, definitions)[0])))
+        adapted = _adapt_one(adapted, nodes.get(id(schema)))
         return _stop_if_missing(adapted) if stops_at_missing else adapted
 
     # Without `_use_prebuilt`, Pydantic would use the validators that the classes already have.
@@ -228,9 +258,76 @@ def _stop() -> None:
     raise FieldMissing
 
 
-def _adapt_one(schema: dict[str, Any], original: Schema, node: Node | None) -> Schema:
-    """Adapt a copy of `original`, whose nested schemas are already adapted."""
+def _adapt_class(schema: Schema, original: Schema, node: Node | None) -> Schema:
+    """Adapt a copy of `original`, the schema of a model or dataclass, whose nested schemas are already adapted."""
+    ref = schema.get("ref")
+    schema = _without_ref(schema) | ({"custom_init": False} if original.get("custom_init") else {})
+    if node and node.writes_other_keys and node.cls is schema["cls"]:
+        schema = core_schema.no_info_after_validator_function(partial(_check_unread, node), schema)
+    if original.get("custom_init"):
+        # The model's `__init__` uses the model's own validator, so look for unknown fields first.
+        check = core_schema.no_info_wrap_validator_function(_check_keys, schema)
+        schema = core_schema.chain_schema([check, _without_ref(original)])
+    return {**schema, "ref": ref} if ref else schema
+
+
+def _collect_unread(schema: Schema, node: Node) -> Schema:
+    """Return a schema of fields that puts unknown members into `_unread`, instead of refusing them."""
+    schema = {**schema, "extra_behavior": "allow"}
+    if node.kind == "dataclass-args":
+        # An unknown member with the name of an aliased field would overwrite that field, so give it another name.
+        anything = core_schema.with_default_schema(core_schema.any_schema(), default=_ABSENT)
+        names = [each.name for each in node.fields if each.name not in each.keys]
+        others = [core_schema.dataclass_field(f"\0{name}", anything, validation_alias=name) for name in names]
+        schema["fields"] = [*schema["fields"], *others]
+    return core_schema.no_info_after_validator_function(partial(_take_unread, node), schema)
+
+
+def _take_unread(node: Node, result: tuple[Any, ...]) -> tuple[Any, ...]:
+    names = {each.name for each in node.fields}
+    if node.kind == "model-fields":
+        values, unread, fields_set = result
+        _unread.set(unread)
+        return values, None, fields_set - (unread.keys() - names)
+    values, init_values = result
+    unread = {key.removeprefix("\0"): values.pop(key) for key in values.keys() - names}
+    read_names = names if (node.config or {}).get("validate_by_name") else ()
+    _unread.set({key: value for key, value in unread.items() if value is not _ABSENT and key not in read_names})
+    return values, init_values
+
+
+def _check_unread(node: Node, instance: object) -> object:
+    """Refuse the unread members, except those that the class writes itself.
+
+    A field with an alias for only one direction is written but not read. It is accepted if the instance has the same
+    value anyway, which is its default.
+    """
+    unread = {key: value for key, value in _unread.get().items() if key not in node.computed_keys}
+    _unread.set({})
+    if not unread:
+        return instance
+    try:
+        written = dict(node.adapter.dump_python(instance, mode="json", by_alias=True, round_trip=True, warnings=False))
+    except Exception:  # A serializer can raise anything, or return no object.
+        written = {}
+    unknown = []
+    for key, value in unread.items():
+        declared = node.fields_by_key.get(key)
+        if key not in written or (declared and written[key] != value):
+            unknown.append(key)
+        elif declared and isinstance(instance, BaseModel):
+            instance.model_fields_set.add(declared.name)
+    if unknown:
+        errors = [InitErrorDetails(type="extra_forbidden", loc=(key,), input=None) for key in sorted(unknown)[:100]]
+        raise ValidationError.from_exception_data("payload", errors)
+    return instance
+
+
+def _adapt_one(schema: dict[str, Any], node: Node | None) -> Schema:
+    """Adapt a copy of a schema, whose nested schemas are already adapted."""
     kind = schema["type"]
+    if node and node.writes_other_keys:
+        return _collect_unread(schema, node)
     if node and node.is_guarded and not schema.get("extras_schema"):
         return {**schema, "extra_behavior": "forbid"}
     if kind == "dataclass-field" and schema.get("init") is False:
@@ -239,10 +336,6 @@ def _adapt_one(schema: dict[str, Any], original: Schema, node: Node | None) -> S
         if schema["schema"]["type"] == "default":
             return {**schema, "init": True, "schema": {**schema["schema"], "schema": refusal, "on_error": "default"}}
         return {**schema, "init": True, "schema": core_schema.with_default_schema(refusal, on_error="omit")}
-    if kind == "model" and schema.get("custom_init"):
-        # The model's `__init__` uses the model's own validator, so look for unknown fields first.
-        check = core_schema.no_info_wrap_validator_function(_check_keys, {**_without_ref(schema), "custom_init": False})
-        return core_schema.chain_schema([check, _without_ref(original)], ref=schema.get("ref"))
     if kind not in _COLLECTION_KINDS:
         return schema
     schema["fail_fast"] = True

@@ -9,7 +9,8 @@ The list is text, such as "nickname,lines.#0-4+7.note,+tags":
 - Commas separate paths, and dots their steps. A field's step is its percent-encoded key in the JSON.
 - "#0-4+7" stands for the items 0 to 4, and 7. A dictionary's items are numbered in the order of their sorted keys,
   because a key is data that may have to be masked, and jsonb does not keep the order.
-- "+tags" is an unset field whose default was changed in place. It has data, so a worker must know the field.
+- "+tags" is an unset field whose default was changed in place, or computed from other fields. It has data, so a worker
+  must know the field.
 
 Any sender or SQL client can write the list, so a path that leads nowhere is skipped.
 """
@@ -71,7 +72,8 @@ def _get_prefix(payload: object, field: Field, value: object) -> str | None:
     if isinstance(payload, BaseModel):
         if field.name in payload.model_fields_set:
             return None
-        return "+" if _has_members(value) and not _is_default(field, value) else ""
+        is_derived = field.default.get("default_factory_takes_data")
+        return "+" if is_derived or (_has_members(value) and not _is_default(field, value)) else ""
     return "" if not isinstance(payload, Mapping) and _is_default(field, value) else None
 
 

@@ -9,6 +9,7 @@ from dataclasses import InitVar, dataclass, field, make_dataclass
 from datetime import date
 from decimal import Decimal
 from typing import Annotated, Any, Literal, NamedTuple, TypedDict
+from uuid import uuid4
 
 import pytest
 from hypothesis import given, settings
@@ -20,7 +21,9 @@ from pydantic import (
     ConfigDict,
     Field,
     RootModel,
+    computed_field,
     create_model,
+    model_serializer,
     model_validator,
     with_config,
 )
@@ -394,6 +397,70 @@ class Computed:
 
 def test_field_that_a_dataclass_computes_is_not_unknown():
     assert transfer(Computed(2)) == Computed(2)
+
+
+class Stamps:
+    @model_serializer(mode="wrap")
+    def stamp(self, serialize):
+        return {**serialize(self), "version": 2, "nonce": uuid4().hex}
+
+
+class Stamped(Old, Stamps, strict=True):
+    day: date = date(2027, 1, 5)
+
+
+@dataclass(slots=True)
+class StampedData(Stamps):
+    amount: int
+
+
+class StampedInit(CustomInit, Stamps):
+    pass
+
+
+class Doubled(Old):
+    @computed_field
+    def double(self) -> int:
+        return 2 * self.amount
+
+
+@pytest.mark.parametrize("cls", [Stamped, StampedData, StampedInit, Doubled])
+def test_key_that_the_class_itself_writes_is_not_unknown(cls):
+    payload = holder(list[Other | cls])(value=[cls(amount=1), cls(amount=2)])
+
+    assert transfer(payload) == payload
+    assert receive(type(payload), payload.model_dump(mode="json")) == payload
+    with pytest.raises(PayloadMismatch, match=r": value\.cents \(unknown field\)\."):
+        receive(holder(cls), {"value": {"amount": 1, "cents": True}})
+
+
+@pytest.mark.parametrize("is_model", [True, False])
+@pytest.mark.parametrize(("option", "key"), [("serialization_alias", "nickName"), ("validation_alias", "nick")])
+def test_field_with_a_one_way_alias_is_accepted_only_at_its_default(is_model, option, key):
+    nick = Field(None, **{option: "nickName"})
+    cls = make_dataclass("Aliased", [("amount", int), ("nick", str | None, nick)])
+    cls = create_model("Aliased", amount=int, nick=(str | None, nick)) if is_model else pydantic_dataclass(cls)
+    payload = cls(amount=1)
+
+    assert transfer(payload) == payload
+    assert not is_model or transfer(payload).model_fields_set == {"amount"}
+    assert transfer(payload, Old) == Old(amount=1)
+    assert receive(cls, {"amount": 1, key: None}) == payload
+    with pytest.raises(PayloadMismatch, match=key):
+        receive(cls, {"amount": 1, key: "Ann"})
+    payload.nick = None
+    assert not is_model or transfer(payload).model_fields_set == {"amount", "nick"}
+    payload.nick = "Ann"
+    with pytest.raises(InvalidMessage, match="alias"):
+        transfer(payload)
+
+
+def test_default_that_depends_on_other_fields_is_unset_but_not_ignored():
+    cls = create_model("Derived", amount=int, cents=(bool, Field(default_factory=lambda data: data["amount"] > 100)))
+
+    assert transfer(cls(amount=500)).model_fields_set == {"amount"}
+    with pytest.raises(PayloadMismatch, match="cents"):
+        transfer(cls(amount=500), Old)
 
 
 class Page[T](BaseModel):
