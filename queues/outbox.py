@@ -4,6 +4,7 @@ Application code calls `publish`, which only stores the message. A drainer later
 message to a *transport*, the adapter for one type of broker (see `queues.transports`).
 """
 
+import json
 from collections.abc import Mapping
 from datetime import timedelta
 from functools import partial
@@ -24,10 +25,12 @@ from queues.core.exceptions import (
 )
 from queues.core.messages import MAX_NAME_LENGTH, MessageType, NewMessage
 from queues.core.outcomes import Terminal
+from queues.core.payloads import get_unset
 from queues.core.sources import OUTBOX
 from queues.inbox import Receipt, SendOptions, build_row, check_not_behind_own_letter
 from queues.store import messages
 from queues.transports.base import OutgoingMessage
+from queues.transports.cloudevents import MAX_UNSET_LENGTH
 from queues.transports.routes import get_transport
 from queues.workers import circuits, wakeups
 
@@ -66,7 +69,8 @@ def publish[Payload](
 
     Raises:
         InvalidMessage: An argument is invalid. For the payload, the error names the offending field. Also raised if
-            the outbox has a message with this ID that has another type or destination.
+            the outbox has a message with this ID that has another type or destination, or if the list of a model's
+            unset fields does not fit into a header.
 
     Example:
         publish("orders.Paid", {"order_id": 1042}, destination="warehouse.orders")
@@ -84,6 +88,14 @@ def publish[Payload](
         max_delays=max_delays,
     )
     row = build_row(message, keep_bytes=True)
+    adapter = message_type.adapter if isinstance(message_type, MessageType) else None
+    if adapter and adapter.has_fields_set:  # Only a model needs its list of unset fields.
+        is_too_long = len(get_unset(json.loads(row.metadata))) > MAX_UNSET_LENGTH
+        if is_too_long and not is_atomic(destination):  # The inbox transport needs no header.
+            raise InvalidMessage(
+                "the list of the payload's unset fields is too long for a header. Split the payload into several"
+                " messages, or set every field of its items"
+            )
     check_not_behind_own_letter(OUTBOX, [row])
     is_new = messages.insert_outgoing(row, destination)
     if is_new:

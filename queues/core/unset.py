@@ -9,6 +9,8 @@ The list is text, such as "nickname,lines.#0-4+7.note,+tags":
 - Commas separate paths, and dots their steps. A field's step is its percent-encoded key in the JSON.
 - "#0-4+7" stands for the items 0 to 4, and 7. A dictionary's items are numbered in the order of their sorted keys,
   because a key is data that may have to be masked, and jsonb does not keep the order.
+- "#x9f" stands for the same items, as a hexadecimal bit mask. The shorter form is used, because the list must fit into
+  a broker's header.
 - "+tags" is an unset field whose default was changed in place, or computed from other fields. It has data, so a worker
   must know the field.
 
@@ -32,6 +34,7 @@ type Step = str | tuple[range, ...]
 
 _COLLECTIONS = (list, tuple, set, frozenset, deque)
 _ITEMS = re.compile(r"#\d{1,9}(?:-\d{1,9})?(?:\+\d{1,9}(?:-\d{1,9})?)*+", re.ASCII)
+_ITEM_MASK = re.compile(r"#x[0-9a-f]+")
 
 
 class Path(NamedTuple):
@@ -64,7 +67,7 @@ def _list_unset_in_items(payload: object, document: Any, options: Sequence[Node]
     for key, item in _match_items(payload, document):
         for path in list_unset(item, document[key], list_children(options, key)):
             numbers_by_path[path].append(key if isinstance(key, int) else ranks[key])
-    return [f"#{_format_ranges(numbers)}.{path}" for path, numbers in numbers_by_path.items()]
+    return [f"#{_format_items(numbers)}.{path}" for path, numbers in numbers_by_path.items()]
 
 
 def _get_prefix(payload: object, field: Field, value: object) -> str | None:
@@ -99,6 +102,17 @@ def _quote(key: str) -> str:
     return quote(key, safe="").replace(".", "%2E")
 
 
+def _format_items(numbers: Sequence[int]) -> str:
+    ranges = _format_ranges(numbers)
+    last = max(numbers)
+    if len(ranges) <= last // 4 + 2:
+        return ranges
+    bits = ["0"] * (last + 1)
+    for number in numbers:
+        bits[last - number] = "1"
+    return f"x{int(''.join(bits), 2):x}"
+
+
 def _format_ranges(numbers: Iterable[int]) -> str:
     ranges: list[list[int]] = []
     for number in sorted(numbers):
@@ -118,6 +132,9 @@ def parse_paths(text: str) -> list[Path]:
 
 
 def _parse_step(step: str) -> Step:
+    if _ITEM_MASK.fullmatch(step):
+        bits = f"{int(step[2:], 16):b}"[::-1]
+        return tuple(range(*run.span()) for run in re.finditer("1+", bits))
     if not _ITEMS.fullmatch(step):
         return unquote(step)
     bounds = (part.split("-") for part in step[1:].split("+"))

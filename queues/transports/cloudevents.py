@@ -14,6 +14,7 @@ from queues.transports.base import OutgoingMessage
 from queues.transports.incoming import UNSET_ATTRIBUTE, UNSET_HEADERS
 
 CONTENT_TYPE = "application/json"
+MAX_UNSET_LENGTH = MAX_HEADER_LENGTH - len(f"ce-{UNSET_ATTRIBUTE}")
 
 
 def get_body(message: OutgoingMessage) -> bytes:
@@ -43,8 +44,7 @@ def build_headers(message: OutgoingMessage, prefix: str = "ce-") -> dict[str, st
     if stream := get_stream(message):
         attributes["partitionkey"] = stream
     if unset := get_unset(message.metadata):
-        is_too_long = len(prefix + UNSET_ATTRIBUTE + unset) > MAX_HEADER_LENGTH
-        attributes[UNSET_ATTRIBUTE] = UNSET_TOO_LONG if is_too_long else unset
+        attributes[UNSET_ATTRIBUTE] = UNSET_TOO_LONG if len(unset) > MAX_UNSET_LENGTH else unset
     headers |= {prefix + name: value for name, value in attributes.items()}
     if message.recovery_token:
         headers[TOKEN_HEADER] = message.recovery_token
