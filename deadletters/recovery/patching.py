@@ -59,6 +59,7 @@ class DryRun:
         skipped: (translated reason, count) for the letters that the patch does not fit.
         skipped_ids: The IDs of those letters.
         diffs: (letter id, masked diff) for the first few changed letters.
+        has_unset_fields: A letter that the patch would edit has unset fields, which then count as set.
     """
 
     operations: Sequence[str]
@@ -68,6 +69,7 @@ class DryRun:
     skipped: Sequence[tuple[str, int]]
     skipped_ids: Sequence[UUID]
     diffs: Sequence[tuple[UUID, Sequence[DiffLine]]]
+    has_unset_fields: bool
 
 
 def limit_to_viewer(run: RecoveryRun, user: AbstractBaseUser | AnonymousUser) -> None:
@@ -89,7 +91,8 @@ def dry_run(run: RecoveryRun, patch: Patch, unsent_ids: Collection[UUID] = ()) -
     # Read one byte more than the limit, so that `Patch.apply` can tell that a payload is too large.
     payloads = versions.iter_first_bytes(letter_ids, MAX_PAYLOAD_BYTES + 1)
     deadline = time.monotonic() + DRY_RUN_SECONDS
-    changed = unchanged = 0
+    changed_ids = []
+    unchanged = 0
     skipped: dict[UUID, str] = {}
     diffs: list[tuple[UUID, Sequence[DiffLine]]] = []
     for letter, payload, parameters in payloads:
@@ -99,7 +102,7 @@ def dry_run(run: RecoveryRun, patch: Patch, unsent_ids: Collection[UUID] = ()) -
             skipped[letter.pk] = format_reason(ItemReason, error.reason, error.params)
         else:
             if result.is_changed:
-                changed += 1
+                changed_ids.append(letter.pk)
                 if len(diffs) < DRY_RUN_DIFFS:
                     diffs.append((letter.pk, result.diff()))
             else:
@@ -108,12 +111,13 @@ def dry_run(run: RecoveryRun, patch: Patch, unsent_ids: Collection[UUID] = ()) -
             break
     return DryRun(
         operations=patch.describe(),
-        checked=changed + unchanged + len(skipped),
-        changed=changed,
+        checked=len(changed_ids) + unchanged + len(skipped),
+        changed=len(changed_ids),
         unchanged=unchanged,
         skipped=Counter(skipped.values()).most_common(),
         skipped_ids=list(skipped),
         diffs=diffs,
+        has_unset_fields=versions.has_unset_fields(changed_ids),
     )
 
 

@@ -67,6 +67,11 @@ def get_parameters(dead_letter_id: UUID) -> str:
     return str(DeadLetter.objects.values_list(LETTER_PARAMETERS, flat=True).get(pk=dead_letter_id))
 
 
+def has_unset_fields(dead_letter_ids: Sequence[UUID]) -> bool:
+    """Return True if any of the letters lists fields that its sender has not set. An edit clears the list."""
+    return DeadLetter.objects.filter(pk__in=dead_letter_ids, metadata__has_key="unset").exists()
+
+
 def iter_first_bytes(dead_letter_ids: Sequence[UUID], length: int) -> Iterator[tuple[DeadLetter, bytes, str]]:
     """Yield (letter, first `length` bytes of its payload, parameter names) for each of the letters that still exists.
 

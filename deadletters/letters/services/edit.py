@@ -63,6 +63,7 @@ class Draft:
         secrets: The original values by mask number. Never send these to the client.
         parameters: The names of a task's positional arguments.
         is_too_large: The payload was too large to load. `text` is then empty too.
+        has_unset_fields: The sender has left fields unset, which count as set after an edit.
     """
 
     row_version: int
@@ -71,6 +72,7 @@ class Draft:
     secrets: dict[int, Secret]
     parameters: str
     is_too_large: bool
+    has_unset_fields: bool
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -125,6 +127,7 @@ def get_draft(*, dead_letter_id: UUID, user: Any, max_bytes: int = MAX_PAYLOAD_B
         secrets=secrets,
         parameters=parameters,
         is_too_large=is_too_large,
+        has_unset_fields=versions.has_unset_fields([dead_letter_id]),
     )
 
 

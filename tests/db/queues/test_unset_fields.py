@@ -1,6 +1,7 @@
 """The list of a typed payload's unset fields follows its message on every path, and ends with an edit."""
 
 import json
+import random
 import secrets
 
 import pytest
@@ -13,19 +14,24 @@ from pydantic import BaseModel, create_model, field_validator
 
 from deadletters.letters.services.edit import get_draft
 from deadletters.models import DeadLetter
-from queues import MessageType, handles, on_dead_letter, publish, send, testing
+from deadletters.recovery import services
+from deadletters.recovery.dispatcher import dispatch_runs
+from queues import InvalidMessage, MessageType, handles, on_dead_letter, publish, send, testing
 from queues.core.registry import registry
 from queues.core.sources import OUTBOX
-from queues.models import InboxMessage
+from queues.models import InboxMessage, OutboxMessage
 from queues.receiving import store_batch
 from queues.transports import cloudevents
 from queues.transports.inbox import InboxTransport
 from queues.transports.incoming import IncomingMessage
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector, recover_and_drain
 from tests.support.draining import drain
 from tests.support.editing import edit, restore
 from tests.support.factories import create_user
-from tests.support.runs import run_to_completion, start_run
+from tests.support.html import get_form_data, select
+from tests.support.runs import ALL_LETTERS, run_to_completion, start_run
+from tests.support.urls import get_url
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("handlers")]
 
@@ -138,6 +144,22 @@ def test_edit_clears_the_list(lead):
     assert saved == [{"id": 7, "nickname": "Ann"}]
 
 
+@pytest.mark.parametrize("has_unset", [True, False])
+def test_editor_and_patch_review_warn_that_an_edit_sets_every_field(admin_client, admin_user, has_unset):
+    letter = fail(PATCH if has_unset else Patch(**PATCH.model_dump()))
+    url = get_url("run_patch", services.prepare(user=admin_user, scope=ALL_LETTERS))
+    dispatch_runs(AMPLE_SECONDS)
+    patch = json.dumps([{"op": "replace", "path": "/phone", "value": "555-0199"}])
+
+    editor = admin_client.get(get_url("payload_edit", letter))
+    data = get_form_data(admin_client.get(url)) | {"patch": patch, "step": "save"}
+    review = admin_client.post(url, data, follow=True)
+
+    assert select(review, "#dry-run")
+    assert bool(select(editor, "[data-unset-fields]")) is has_unset
+    assert bool(select(review, "[data-unset-fields]")) is has_unset
+
+
 def test_restored_original_has_its_list_again(lead):
     letter = fail()
     saved = handle(OldPatch)
@@ -217,10 +239,36 @@ def test_other_service_gets_the_list_but_no_header_to_pass_on(other_service):
     assert saved == [CHANGES, CHANGES]
 
 
-def test_list_that_is_too_long_for_a_header_makes_a_letter_instead_of_a_wrong_value(other_service):
-    patches = [Patch(id=n, phone=None) if n % 2 else Patch(id=n) for n in range(4_000)]
-    publish(declare(Patches), Patches(patches=patches), destination="users")
-    saved = handle(Patches)
+Row = create_model("Row", **dict.fromkeys("abcdefgh", (int | None, None)))
+Rows = create_model("Rows", rows=list[Row])
+
+
+def build_rows(count):
+    generator = random.Random(1)
+    return Rows(rows=[{name: 1 for name in Row.model_fields if generator.random() < 0.5} for _ in range(count)])
+
+
+def test_published_batch_arrives_with_the_fields_that_each_row_has_set(other_service):
+    rows = build_rows(3_900)
+    publish(declare(Rows), rows, destination="users")
+    saved = handle(Rows)
+
+    drain(OUTBOX)
+    drain()
+
+    assert saved == [rows.model_dump(exclude_unset=True)]
+
+
+def test_publish_refuses_a_list_that_is_too_long_for_a_header():
+    with pytest.raises(InvalidMessage, match="Split"):
+        publish(declare(Rows), build_rows(4_100), destination="warehouse")
+
+    assert not OutboxMessage.objects.exists()
+
+
+def test_list_that_is_too_long_for_a_new_route_makes_a_letter_instead_of_a_wrong_value(other_service):
+    publish(declare(Rows), build_rows(4_100), destination="users")  # The inbox route has no limit.
+    saved = handle(Rows)
 
     drain(OUTBOX)
     drain()
