@@ -109,7 +109,7 @@ class Node:
 
     @cached_property
     def adapter(self) -> TypeAdapter[object]:
-        return TypeAdapter(self.cls)
+        return TypeAdapter(self.cls or object)
 
     @property
     def is_container(self) -> bool:
@@ -225,10 +225,10 @@ def build_validator(root: Schema, nodes: Mapping[int, Node], *, stops_at_missing
         if ref and ref not in expanding and not _unwrap(schema, definitions)[1]:
             # Expand a type alias in place. As a definition, it would not be strict inside a strict class.
             return adapt(_without_ref(definitions[ref]), (*expanding, ref))
-        adapted = _map_nested(schema, partial(adapt, expanding=expanding))
+        copy = _map_nested(schema, partial(adapt, expanding=expanding))
         if schema["type"] in ("model", "dataclass"):
-            return _adapt_class(adapted, schema, nodes.get(id(_unwrap(schema, definitions)[0])))
-        adapted = _adapt_one(adapted, nodes.get(id(schema)))
+            return _adapt_class(copy, schema, nodes.get(id(_unwrap(schema, definitions)[0])))
+        adapted = _adapt_one(copy, nodes.get(id(schema)))
         return _stop_if_missing(adapted) if stops_at_missing else adapted
 
     # Without `_use_prebuilt`, Pydantic would use the validators that the classes already have.
@@ -260,15 +260,14 @@ def _stop() -> None:
 
 def _adapt_class(schema: Schema, original: Schema, node: Node | None) -> Schema:
     """Adapt a copy of `original`, the schema of a model or dataclass, whose nested schemas are already adapted."""
-    ref = schema.get("ref")
-    schema = _without_ref(schema) | ({"custom_init": False} if original.get("custom_init") else {})
+    result: Schema = _without_ref(schema) | ({"custom_init": False} if original.get("custom_init") else {})
     if node and node.writes_other_keys and node.cls is schema["cls"]:
-        schema = core_schema.no_info_after_validator_function(partial(_check_unread, node), schema)
+        result = core_schema.no_info_after_validator_function(partial(_check_unread, node), result)
     if original.get("custom_init"):
         # The model's `__init__` uses the model's own validator, so look for unknown fields first.
-        check = core_schema.no_info_wrap_validator_function(_check_keys, schema)
-        schema = core_schema.chain_schema([check, _without_ref(original)])
-    return {**schema, "ref": ref} if ref else schema
+        check = core_schema.no_info_wrap_validator_function(_check_keys, result)
+        result = core_schema.chain_schema([check, _without_ref(original)])
+    return {**result, "ref": schema["ref"]} if "ref" in schema else result
 
 
 def _collect_unread(schema: Schema, node: Node) -> Schema:
