@@ -42,7 +42,7 @@ _WORD_START = f"(?:(?<!{_LETTER})|{_AFTER_ESCAPE})"
 _METACHARACTER = re.compile(r"[\\^$.|?*+()\[\]{}]")
 _MIN_SUBSTRING_LENGTH = 4  # Most texts have a shorter substring, such as 42, so testing for it would save no time.
 # A number within a UUID, a date or a time is not a bare ID.
-_UUID_OR_TIME = r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|\d{4}-\d\d-\d\d(?:[T ][\d:.+]{5,24})?"
+_UUID_OR_TIME = r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|\d{4}-\d\d-\d\d(?:(?:T| (?=\d\d?:\d\d))[\d:.+]{4,24})?"
 _UUID_LENGTH = 36
 _NON_ASCII = re.compile(r"[^\x00-\x7f]")
 
@@ -75,8 +75,12 @@ class Mentions:
         id_or_stream = f"{id_forms}{end}|{stream_ids}"
         anywhere = f"({_WORD_START}{type_before}|{start}){id_or_stream}"
         next_to_type = f'({_WORD_START}{type_before}|id": "(?={id_forms}{type_after})){id_or_stream}'
-        # In a match of `_bare`, group 1 is None unless the match is the ID.
-        self._bare = re.compile(f"{_UUID_OR_TIME}|{anywhere}" if subject_id.isalnum() else anywhere, re.IGNORECASE)
+        # In a match of `_bare` or `_counted`, group 1 is None unless the match is the ID.
+        skipped = f"{_UUID_OR_TIME}|" if subject_id.isalnum() else ""
+        self._bare = re.compile(skipped + anywhere, re.IGNORECASE)
+        # "42-1" and "42_2027.pdf" may be about order 42, so they are counted, although they are not replaced.
+        prefix_or_stream = rf"{id_forms}(?:{end}|(?=[_-]\d))|{stream_ids}"
+        self._counted = re.compile(f"{skipped}({_WORD_START}{type_before}|{start}){prefix_or_stream}", re.IGNORECASE)
         # In a search, the ID starts a value or follows a space. "order:42" and the time "10:42" are something else.
         value_start = r"""(?:(?<![^\s"'“#=,])|(?<=payload:)|(?<=error:))"""
         self._searched = re.compile(f"{value_start}{id_forms}{end}(?!:)", re.IGNORECASE)
@@ -95,7 +99,8 @@ class Mentions:
             self._sql_pattern = f"{type_before}{id_forms}|{id_forms}{type_after}|{stream_ids}"
         # This also matches the ID next to its type. A word can start after an escape, as in `_ESCAPES`.
         word_start = r"(?:%..|\\[0-9a-z]{1,5}|^|[^0-9a-z])" if subject_id[0].isalnum() else ""
-        if subject_id.isdigit() and not subject_type[-1].isdigit():  # Skip times such as 10:42, which most rows have.
+        # Skip times such as 10:42, which most rows have.
+        if subject_id.isdigit() and len(subject_id) <= 2 and not subject_type[-1].isdigit():
             word_start = r"(?:%..|\\[0-9a-z]{1,5}|^|[^0-9a-z:]|[^0-9]:|[^0-9][0-9]:)"
         self._sql_bare_pattern = f"{word_start}{id_forms}(?:$|[^0-9a-z])|{stream_ids}"
 
@@ -172,9 +177,9 @@ class Mentions:
     def has_bare_id(self, text: str) -> bool:
         """Return True if `text` has the ID as a word, with or without its type."""
         for part in self._split(text)[::2]:
-            # `_bare` is slow, so try it only around each occurrence.
+            # `_counted` is slow, so try it only around each occurrence.
             for form in self._forms.finditer(part):
-                nearby = self._bare.finditer(part, max(form.start() - _UUID_LENGTH, 0), form.end() + _UUID_LENGTH)
+                nearby = self._counted.finditer(part, max(form.start() - _UUID_LENGTH, 0), form.end() + _UUID_LENGTH)
                 if any(match[1] is not None and match.end() == form.end() for match in nearby):
                     return True
         return False

@@ -227,3 +227,27 @@ def test_each_mention_is_erased_or_reported(admin_client, lead, seed):
     mentioning = DeadLetter.objects.filter(error_text__icontains=subject_id).values_list("pk", flat=True)
     assert set(map(str, mentioning)) <= listed
     assert subject_id.lower() not in json.dumps(report.as_json(), ensure_ascii=False).lower()
+
+
+@pytest.mark.parametrize(
+    "text", ["2027-01-08 {} phoned", "2027-01-08 {}: phoned", "2027-01-08 10:20 {}", "ticket 55:{}"]
+)
+def test_number_after_a_date_or_a_colon_is_erased(lead, text):
+    reveal(lead, create_customer_letter("104277"), text.format("104277"))
+
+    erase(lead, "104277")
+
+    assert OperatorAction.objects.get(action="reveal").reason == text.format("[erased]")
+
+
+@pytest.mark.parametrize(
+    ("text", "is_counted"),
+    [("invoice 5817-1", True), ("5817_2027.pdf", True), ("5817.5 EUR", False), ("2027-01-08 10:20:30.5817", False)],
+)
+def test_part_of_a_longer_number_stays_and_is_counted_unless_it_is_a_decimal(lead, text, is_counted):
+    reveal(lead, create_customer_letter("5817"), text)
+
+    report = erase(lead, "5817")
+
+    assert OperatorAction.objects.get(action="reveal").reason == text
+    assert ("deadletters_audit_texts" in get_bare(report)) is is_counted
