@@ -33,6 +33,13 @@ SECTION_TIMEOUT_SECONDS = 3
 
 # The title and the description of each risk, by its key.
 _RISK_LABELS = {
+    "erased": (
+        gettext_noop("Subject erased"),
+        gettext_noop(
+            "An erasure kept and held these letters for another subject. Recovering them unedited may recreate the "
+            "erased data."
+        ),
+    ),
     "handled_before": (
         gettext_noop("Already processed"),
         gettext_noop("These messages were processed or published before. Sending them again may repeat their effect."),
@@ -272,6 +279,7 @@ def _find_risks(
     task_risks = _load(risks.find_task_risks, run_id)  # One query checks the four risks on the next line.
     failed_task_risks = dict.fromkeys(["linked", "unchecked", "unnamed", "refused"])
     results = {  # `_RISK_LABELS` explains each key. A value of None means that the check has failed.
+        "erased": _load(risks.find_erased, run_id),
         "handled_before": _load(risks.find_handled_before, run_id),
         "scheduled": _load(risks.find_scheduled, run_id, now),
         "expected": _load(risks.find_expected, run_id),

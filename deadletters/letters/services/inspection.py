@@ -122,7 +122,7 @@ def hold_for_note(letter_ids: Sequence[UUID]) -> NoteHold:
     held_ids = _hold(letters)  # Even those that an operator holds, so that the note's hold outlasts theirs.
     recovering = letters.filter(recovery_status=RECOVERING)
     recovering_ids = list(recovering.values_list("pk", flat=True))
-    recovering.update(hold_reason=HoldReason.NOTED)
+    recovering.exclude(hold_reason=HoldReason.ERASED).update(hold_reason=HoldReason.NOTED)
     reasons = dict.fromkeys(held_ids, HoldReason.INSPECT) | dict.fromkeys(recovering_ids, HoldReason.NOTED)
     held = [HeldLetter(pk, noted_ids[pk], reasons_before[pk], reason) for pk, reason in reasons.items()]
     return NoteHold(held=len(held_ids), recovering=len(recovering_ids), cancellation=cancellation, letters=held)

@@ -31,7 +31,7 @@ from deadletters.connectors.celery.task_queues import FAILED_ROUTE_SQL, load_rou
 from deadletters.connectors.registry import get_connectors, load_all_connectors
 from deadletters.connectors.remote.connector import RemoteConnector
 from deadletters.live_queues.queries import pauses
-from deadletters.models import ItemState, RecoveryItem, RecoveryRun, RecoveryStatus
+from deadletters.models import HoldReason, ItemState, RecoveryItem, RecoveryRun, RecoveryStatus
 from deadletters.recovery.queries.preview import (
     DESTINATION_SQL,
     SIGNATURE_REFUSAL_SQL,
@@ -159,6 +159,13 @@ def find_scheduled(run_id: UUID, now: datetime) -> Affected:
     return Affected(
         count=RecoveryItem.objects.filter(run=run_id, state=ItemState.WAITING, delayed_until__gt=now).count()
     )
+
+
+def find_erased(run_id: UUID) -> Affected:
+    """Count the letters that an erasure has kept and held, because another subject shares them."""
+    sql = "SELECT count(*) FROM items JOIN wh_dead_letters l USING (dead_letter_id) WHERE l.hold_reason = %(reason)s"
+    [(count,)] = query_items(sql, run_id, reason=HoldReason.ERASED.value)
+    return Affected(count=count)
 
 
 def find_expected(run_id: UUID) -> Affected:

@@ -5,13 +5,16 @@ import json
 import pytest
 from django.utils import timezone
 
+from deadletters.base.filters.selection import Letters
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.erasure import services
 from deadletters.letters.services import change_letter, recover
 from deadletters.lifecycle.rules import GIVEN_UP, HELD, OPEN, RECOVERED, RECOVERING
 from deadletters.models import DeadLetter, DeadLetterSubject, Erasure, OperatorAction, SubjectRule
 from deadletters.notes.services import add_note_and_hold
+from deadletters.recovery import services as runs
 from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.recovery.preview import build_preview
 from deadletters.recovery.restores import hold_backup, release_backup
 from deadletters.subjects import scan
 from deadletters.subjects.queries import get_subject_key
@@ -244,3 +247,28 @@ def test_release_by_filter_keeps_the_hold(handlers, client):
 
     shell.run("release", shared.pk)
     assert get_state(shared) == (OPEN, None)
+
+
+def test_hold_outlasts_a_note_during_a_recovery(shop, lead):
+    (letter,) = shop.fail(Terminal("declined"))
+    share(letter)
+    erase(lead, "ash")
+    recover(dead_letter_id=letter.pk, user=lead)
+
+    add_note_and_hold(dead_letter_id=letter.pk, user=lead, text="Asked the shop")
+    shop.error = Terminal("declined")
+    drain_inbox()
+
+    assert get_state(letter) == (HELD, "erased")
+
+
+def test_review_of_a_run_counts_the_letters_that_an_erasure_holds(lead):
+    shared, other = create_letter(subjects=BOTH), create_letter(status=HELD)
+    erase(lead, "ash")
+
+    def count_erased(*letters):
+        run_id = runs.prepare(user=lead, scope=Letters(ids=[letter.pk for letter in letters]))
+        return [risk.count for risk in build_preview(run_id).risks if risk.key == "erased"]
+
+    assert count_erased(shared, other) == [1]
+    assert count_erased(other) == []
