@@ -47,7 +47,7 @@ class Note(models.Model):
     Attributes:
         text: The note as it was written. It is not masked.
         stored_subject_type, stored_subject_id: The subject as the author named it, for when no letter names it. Both
-            are None if a message masked the ID at that time, or if an older version wrote the note.
+            are None if a message masked an ID of this type then, or if an older version wrote the note.
         search_text, rules_version: The masked copy of `text` that searches read, and the version of the masking rules
             that produced it. See `letters.search_index`.
     """

@@ -14,7 +14,7 @@ from deadletters.contents.payloads.letters import get_view_version
 from deadletters.letters.search_index import fold, has_stale_rows
 from deadletters.models import DeadLetter, DeadLetterSubject, GroupFingerprint, Note
 from deadletters.models.subjects import select_first_subject
-from deadletters.subjects.queries import find_retrying_subjects
+from deadletters.subjects.queries import find_retrying_subjects, has_masked_ids
 
 MAX_RELATED_NOTES = 50
 _TERM = re.compile(r'["“„]([^"“”„]*)["”“]|([^\s"“”„]+)')
@@ -75,14 +75,17 @@ def _match_terms(text: str) -> Q:
 
 def _name_subjects_without_letters(notes: Sequence[Any]) -> None:
     """Set `subject_type` and `subject_id` from what each note has stored, or else from a retrying message."""
-    retrying = find_retrying_subjects({note.subject_key for note in notes if note.stored_subject_id is None})
-    # A letter that has arrived since the note was written may mask the ID.
-    secret_links = DeadLetterSubject.objects.filter(secret_id__in=[note.stored_subject_id for note in notes])
-    secret_subjects = set(secret_links.values_list("type", "secret_id").distinct())
+    # A message or a masking rule that has arrived since the note was written may mask the stored ID.
+    stored_types = {note.stored_subject_type for note in notes} - {None}
+    shown_types = {subject_type for subject_type in stored_types if not has_masked_ids(subject_type)}
+    retrying = find_retrying_subjects(
+        {note.subject_key for note in notes if note.stored_subject_type not in shown_types}
+    )
     for note in notes:
-        subject = retrying.get(note.subject_key, (note.stored_subject_type, note.stored_subject_id))
-        if subject not in secret_subjects:
-            note.subject_type, note.subject_id = subject
+        if note.stored_subject_type in shown_types:
+            note.subject_type, note.subject_id = note.stored_subject_type, note.stored_subject_id
+        elif note.subject_key in retrying:
+            note.subject_type, note.subject_id = retrying[note.subject_key]
 
 
 def get_related_notes(letter_ids: Sequence[UUID] | QuerySet[Any, Any], *conditions: Q) -> Sequence[Note]:

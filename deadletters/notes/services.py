@@ -18,6 +18,7 @@ from django.utils.translation import gettext as _
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize_ignoring_limits, authorize_letter, authorize_selection
 from deadletters.base.fields import clean_note
+from deadletters.base.permissions import REVEAL
 from deadletters.base.source_permissions import (
     SourceDenied,
     explain_refusal,
@@ -32,7 +33,7 @@ from deadletters.models import UNRESOLVED, DeadLetter, DeadLetterSubject, Failur
 from deadletters.subjects.queries import (
     as_stored,
     get_subject_key,
-    is_masked_in_message,
+    has_masked_ids,
     list_subject_queues,
     select_links,
     select_subject_letters,
@@ -97,7 +98,7 @@ def add_subject_note(*, subject_type: str, subject_id: str, text: str, user: Any
     if duplicate:
         return duplicate
     note = Note(subject_key=key, text=text, author=actor.name, **get_note_index(text))
-    if not is_masked_in_message(subject_type, subject_id):
+    if not has_masked_ids(subject_type):
         note.stored_subject_type, note.stored_subject_id = subject_type, as_stored(subject_id)
     note.save()
     # The audit entry outlives a purge of the subject's letters, so it does not name the subject.
@@ -126,8 +127,9 @@ def add_subject_note_and_hold(*, subject_type: str, subject_id: str, text: str, 
         ValidationError: The text is invalid, or there are more than `bulk.MAX_LETTERS` letters to hold.
     """
     actor = authorize_subject_note(user, subject_type, subject_id)
-    # The user has seen this ID on a page, so including the letters that mask it confirms no guess.
-    links = select_links(subject_type, subject_id, with_secret=True)
+    # Holding the letters that mask the ID would confirm a guess, unless a page shows this ID.
+    is_shown = select_links(subject_type, subject_id).exists() or bool(list_subject_queues(subject_type, subject_id))
+    links = select_links(subject_type, subject_id, with_secret=is_shown or get_allowed_sources(user, REVEAL).is_all)
     letters = DeadLetter.objects.filter(pk__in=links.values("dead_letter"), recovery_status__in=UNRESOLVED)
     sources = get_allowed_sources(user, ACTIONS["note"].permission)
     permitted = letters.filter(sources.as_filter()).order_by()

@@ -26,6 +26,7 @@ from queues.models.messages import MODELS
 MAX_NAMING_MESSAGES = 1_000
 """How many messages with a given subject ID are read from each queue to find the types of that subject."""
 MAX_SEARCHED_MESSAGES = 10_000
+MAX_SAMPLED_MESSAGES = 20
 """How many retrying messages of each queue are searched for a subject of which only the key is known."""
 
 # The distinct (source, type) of the subjects with one ID, from at most `limit` unprocessed messages per queue.
@@ -155,21 +156,34 @@ def find_retrying_subjects(keys: Collection[UUID]) -> dict[UUID, tuple[str, str]
     return subjects
 
 
-def is_masked_in_message(subject_type: str, subject_id: str) -> bool:
-    """Return True if a letter or a queued message names the subject, but masks its ID in the payload."""
-    if DeadLetterSubject.objects.filter(type=subject_type, secret_id=as_stored(subject_id)).exists():
+def has_masked_ids(subject_type: str) -> bool:
+    """Return True if a letter, or one of a sample of queued messages, masks the ID of a subject of this type.
+
+    This takes no ID, because an answer about one ID would confirm a guess at it.
+    """
+    if DeadLetterSubject.objects.filter(type=subject_type, secret_id__isnull=False).exists():
         return True
-    return bool(_find_queued({"type": subject_type, "id": subject_id}, limit=1, is_masked=True))
+    subjects = [{"type": subject_type}]
+    for source in SOURCES:
+        messages = MODELS[source].objects.filter(
+            failure_detail__subjects__contains=subjects, failure_detail__isnull=False, processed_at=None
+        )
+        named = dict(messages.values_list("pk", "failure_detail__subjects")[:MAX_SAMPLED_MESSAGES])
+        for message_id, secrets in load_message_secrets(source, list(named)).items() if named else ():
+            ids = [str(s.get("id")) for s in named[message_id] if isinstance(s, dict) and s.get("type") == subject_type]
+            if any(map(secrets.are_in, ids)):
+                return True
+    return False
 
 
-def _find_queued(subject: Mapping[str, str], *, limit: int, is_masked: bool = False) -> list[Row]:
-    """Return the rows of `_QUEUED_SUBJECTS_SQL` whose message shows the ID in its payload, or else masks it."""
+def _find_queued(subject: Mapping[str, str], *, limit: int) -> list[Row]:
+    """Return the rows of `_QUEUED_SUBJECTS_SQL` whose message shows the ID in its payload."""
     subject_id = as_stored(subject["id"])
     params = {"subjects": json.dumps([{**subject, "id": subject_id}]), "id": subject_id, "limit": limit}
     return [
         row
         for row in fetch_all(_QUEUED_SUBJECTS_SQL, params)
-        if load_message_secrets(row.source, [row.message_id])[row.message_id].are_in(subject_id) == is_masked
+        if not load_message_secrets(row.source, [row.message_id])[row.message_id].are_in(subject_id)
     ]
 
 

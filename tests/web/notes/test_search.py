@@ -16,7 +16,7 @@ from queues import Subject, Terminal, attribute, handles, send
 from queues.masking.text import MASK
 from queues.models import InboxMessage
 from tests.support.draining import drain
-from tests.support.factories import NOON, create_letter
+from tests.support.factories import NOON, create_letter, create_user
 from tests.support.grouping import create_group
 from tests.support.html import get_links, get_text, select, select_one
 
@@ -219,3 +219,35 @@ def test_note_on_a_retrying_subject_names_it_unless_its_message_masks_the_id(pag
     InboxMessage.objects.all().delete()
 
     assert get_links(find(page, "refunded"), "#found-notes a") == links
+
+
+@pytest.mark.parametrize("error", [Terminal, ValueError], ids=["letter", "retrying"])
+@pytest.mark.parametrize("is_masked_first", [True, False])
+def test_note_confirms_no_guess_at_a_masked_subject(page, handlers, settings, error, is_masked_first):
+    @handles("test.Ship")
+    def ship(message):
+        raise attribute(error("no"), Subject("customer", message.payload["email"]))
+
+    def mask_addresses():
+        settings.QUEUES = {**settings.QUEUES, "MASK_KEYS": ["email"]}
+        search_index.update_index()
+
+    if is_masked_first:
+        mask_addresses()
+    send("test.Ship", {"email": "lena@shop.example"})
+    drain()
+    search_index.update_index()
+    user = create_user("sue", "Support")
+    for subject in ("customer:lena@shop.example", "customer:nina@shop.example", "order:9"):
+        subject_type, subject_id = subject.split(":")
+        _note, hold = note_services.add_subject_note_and_hold(
+            subject_type=subject_type, subject_id=subject_id, text=f"Phoned {subject[:10]}", user=user
+        )
+        assert not (hold and is_masked_first)
+    mask_addresses()
+
+    response = find(page, "")
+
+    assert len(list_texts(response)) == 3
+    assert get_links(response, "#found-notes a") == ["/subject/?type=order&id=9"]
+    assert "@shop.example" not in response.text
