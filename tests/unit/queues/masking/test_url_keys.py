@@ -51,6 +51,12 @@ def test_key_is_masked(template, shown):
         "/run/secrets/database_password_2",
         "https://api.example/auth/oauth2-callback",
         "https://api.example/auth/GetAuthorizationRequest",
+        "https://api.example/auth/resendVerificationEmailForCurrentUser",
+        "at Handle() in /src/Shop/Auth/ExternalLoginConfirmationCommandHandler.cs:line 31",
+        "/app/Auth/TwoFactorAuthenticationController.php",
+        "/src/auth/OAuth2CallbackHandler.tsx",
+        "/src/auth/oauth2Callback.mjs",
+        "https://vault.example/v1/secret/data-warehouse-2",
         "https://api.example/password/reset-by-email",
         "https://pins.example/pin/123456789012345678",
         f"https://api.example/orders/{LONG_KEY}",
@@ -85,3 +91,9 @@ def test_settings_decide_which_names_in_a_path_are_secret(settings):
 
     assert mask_text(f"/voucher/{LONG_KEY}") == f"/voucher/{MASK}"
     assert mask_text(f"/signature/{LONG_KEY}") == f"/signature/{LONG_KEY}"
+
+
+@pytest.mark.parametrize("name", ["token", "secret", "client_secret", "password"])
+@pytest.mark.parametrize("key", ["sk_" + "-".join(["abcd_1234"] * 3), "Horse" * 7, f"{LONG_KEY}.json"])
+def test_key_with_separators_words_or_a_suffix_is_masked(name, key):
+    assert mask_text(f"/{name}/{key}") == f"/{name}/{MASK}"
