@@ -181,7 +181,7 @@ class DeadLetterAdmin(TriageAdmin):
         ]
         words = lazy.text_search.get_words(term)
         if len(words) == 1 and lazy.text_search.can_use_index(term):  # It may be an identifier, such as a trace ID.
-            matches.append(lazy.text_search.filter_letters(queryset, term.strip("…:· ")))
+            matches.append(lazy.text_search.filter_letters(queryset, term.strip('…:· "“”„')))
         elif any(map(lazy.text_search.can_use_index, words)):
             matches.append(lazy.text_search.filter_by_words(queryset, words))
         subject, separator, task = term.rpartition(" · ")

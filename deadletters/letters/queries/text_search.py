@@ -67,8 +67,8 @@ def filter_letters(letters: QuerySet[DeadLetter], term: str) -> QuerySet[DeadLet
 
 
 def get_words(term: str) -> list[str]:
-    """Return the folded words of a term, without the punctuation that pages put between the parts of an error."""
-    return [fold(word) for part in re.split(r"[\s…·]+", term) if (word := part.removesuffix(":"))]
+    """Return the folded words of a term, without quotes or the punctuation that pages put between an error's parts."""
+    return [fold(word) for part in re.split(r"[\s…·]+", term) if (word := part.strip('"“”„').removesuffix(":"))]
 
 
 def filter_by_words(letters: QuerySet[DeadLetter], words: Sequence[str]) -> QuerySet[DeadLetter]:

@@ -200,3 +200,12 @@ def test_admin_finds_an_owner_in_any_case_unless_it_is_masked(admin_client, sett
     assert search_admin(admin_client, "öZLEM", FailureGroup) == {get_letter_group(letter)}
     assert not search_admin(admin_client, "acct-123456")
     assert not search_admin(admin_client, "acct-123456", FailureGroup)
+
+
+@pytest.mark.parametrize("term", ['"login failed"', "“login failed” shop", '"GatewayError: login"', '"login"'])
+def test_admin_finds_a_quoted_phrase(admin_client, term):
+    letter = create_letter(error="GatewayError: login failed for shop")
+    create_letter(error="ValueError: no address")
+
+    assert search_admin(admin_client, term) == {letter}
+    assert search_admin(admin_client, term, FailureGroup) == {get_letter_group(letter)}
