@@ -23,7 +23,8 @@ from deadletters.base.permissions import ADD_NOTE, PURGE, RECOVER
 from deadletters.base.source_permissions import get_allowed_sources, has_permission
 from deadletters.letters.services import note_holds
 from deadletters.letters.services.note_holds import NotesBehindHold
-from deadletters.models import DeadLetter, Disposition, Note, OperatorAction
+from deadletters.models import UNRESOLVED, DeadLetter, Disposition, HoldReason, Note, OperatorAction
+from deadletters.models.letters import DeadLetterQuerySet
 from deadletters.notes.services import authorize_subject_note, select_group_letters
 from deadletters.subjects.holds import exclude_protected_notes
 from deadletters.subjects.queries import get_subject_key, list_subject_queues, select_subject_letters
@@ -46,6 +47,7 @@ class Deletion:
         holds: The letters that the deleted notes hold, by letter ID.
         undoable: Those whose hold the user may undo, because it has no other note and nothing has happened since.
         releasable_count: How many of those have no other hold either.
+        erased_count: The notes' letters that an erasure holds. They are not in `holds`.
     """
 
     actor: Actor
@@ -55,6 +57,7 @@ class Deletion:
     holds: Mapping[UUID, NotesBehindHold]
     undoable: Mapping[UUID, NotesBehindHold]
     releasable_count: int
+    erased_count: int
 
     @property
     def copy_count(self) -> int:
@@ -87,7 +90,10 @@ def plan_deletion(note: Note, user: Any, subject: Subject | None = None) -> Dele
         if not copies.filter(pk=note.pk).exists():
             raise Note.DoesNotExist
         raise ValidationError(_("This note cannot be deleted while a legal hold may cover it."), code="legal_hold")
-    holds = _find_holds(note, note_ids)
+    letters = _select_letters(note, note_ids)
+    # None stands for a note that the audit log does not identify, which may be one of these.
+    deleted_ids = {*note_ids, None}
+    holds = {pk: hold for pk, hold in note_holds.find_note_holds(letters).items() if hold.note_ids & deleted_ids}
     undoable = _select_undoable(holds, note_ids, user, is_author=note.author == actor.name)
     releasable = DeadLetter.objects.filter(
         pk__in=[pk for pk, hold in undoable.items() if not hold.reason_without_notes]
@@ -96,6 +102,7 @@ def plan_deletion(note: Note, user: Any, subject: Subject | None = None) -> Dele
         holds=holds,
         undoable=undoable,
         releasable_count=releasable.exclude(operator_disposition=Disposition.HOLD_INDEFINITELY).count(),
+        erased_count=letters.filter(hold_reason=HoldReason.ERASED, recovery_status__in=UNRESOLVED).count(),
         actor=actor,
         note_ids=note_ids,
         held_count=len(permitted_ids) - len(note_ids),
@@ -103,8 +110,8 @@ def plan_deletion(note: Note, user: Any, subject: Subject | None = None) -> Dele
     )
 
 
-def _find_holds(note: Note, note_ids: Sequence[int]) -> dict[UUID, NotesBehindHold]:
-    """Return the letters that a note and its copies hold, or may hold if the audit log does not identify the note."""
+def _select_letters(note: Note, note_ids: Sequence[int]) -> DeadLetterQuerySet:
+    """Return the letters that a note and its copies may hold."""
     # The audit entries also lead to the older letters of a scheduled call, which have no copy of the note.
     entries = log.select_entries(note_holds.AUDIT_ACTION).filter(at__gte=note.written_at)
     letter_ids = set(entries.filter(fixed_after__note_id__in=note_ids).values_list("dead_letter_id", flat=True))
@@ -112,9 +119,7 @@ def _find_holds(note: Note, note_ids: Sequence[int]) -> dict[UUID, NotesBehindHo
     if note.subject_key:
         held = select_subject_letters(note.subject_key).filter(hold_reason__in=note_holds.NOTE_REASONS)
         letter_ids.update(held.values_list("pk", flat=True))
-    holds = note_holds.find_note_holds(DeadLetter.objects.filter(pk__in=[pk for pk in letter_ids if pk]))
-    deleted_ids = {*note_ids, None}
-    return {letter_id: hold for letter_id, hold in holds.items() if hold.note_ids & deleted_ids}
+    return DeadLetter.objects.filter(pk__in=[pk for pk in letter_ids if pk])
 
 
 def _select_undoable(

@@ -68,9 +68,15 @@ def _report_deletion(request: HttpRequest, deletion: Deletion, *, released_count
             held_count,
         )
         sentences.append(text % {"count": f"{held_count:,}"})
-    messages.add_message(
-        request, messages.WARNING if kept_count or held_count else messages.SUCCESS, " ".join(sentences)
-    )
+    if erased_count := deletion.erased_count:
+        text = ngettext(
+            "%(count)s letter stays held, because one of its subjects was erased.",
+            "%(count)s letters stay held, because one of their subjects was erased.",
+            erased_count,
+        )
+        sentences.append(text % {"count": f"{erased_count:,}"})
+    level = messages.WARNING if kept_count or held_count or erased_count else messages.SUCCESS
+    messages.add_message(request, level, " ".join(sentences))
 
 
 def _get_page_url(note: Note, subject: Subject | None) -> str:

@@ -11,11 +11,11 @@ from deadletters.notes.services import add_note_and_hold
 from deadletters.recovery.restores import hold_backup
 from queues.core.outcomes import Terminal
 from tests.db.conftest import configure as configure
+from tests.db.erasure.test_erasure import erase
 from tests.db.recovery.test_noted_letters import deploy_and_wait
 from tests.db.recovery.test_pausing import get_decision
 from tests.db.recovery.test_pausing import shop as shop
-from tests.db.recovery.test_stream_defaults import BUG, fail_runs
-from tests.db.recovery.test_stream_defaults import open_shop as open_shop
+from tests.db.recovery.test_scheduled_runs import BillingShop
 from tests.support.bulk import confirm, request_confirmation
 from tests.support.factories import create_letter, create_user
 from tests.support.html import get_text, select
@@ -276,8 +276,8 @@ def test_author_releases_only_the_letters_of_their_sources(signed_in, stranger):
     assert refreshed(payroll).recovery_status == HELD
 
 
-def test_note_on_a_scheduled_call_takes_the_hold_of_its_older_calls_with_it(open_shop, operator, page):
-    fail_runs(open_shop(), [7, 7, 7], None, BUG)
+def test_note_on_a_scheduled_call_takes_the_hold_of_its_older_calls_with_it(settings, operator, page):
+    BillingShop(settings).fail_runs([7, 7, 7])
     newest = DeadLetter.objects.latest("first_dead_lettered_at")
     note, hold = add_note_and_hold(dead_letter_id=newest.pk, user=operator, text=TEXT)
     assert hold.held == 3
@@ -286,3 +286,14 @@ def test_note_on_a_scheduled_call_takes_the_hold_of_its_older_calls_with_it(open
     delete(page, note)
 
     assert not DeadLetter.objects.filter(hold_reason=HoldReason.INSPECT).exists()
+
+
+def test_deletion_says_that_an_erasure_still_holds_the_letter(client):
+    lead = create_user("lea", "Leads")
+    letter = create_letter(subjects=[("customer", "ash"), ("customer", "birch")])
+    note, _hold = add_note_and_hold(dead_letter_id=letter.pk, user=lead, text=TEXT)
+    erase(lead, "ash")
+    client.force_login(lead)
+
+    assert "1 letter stays held" in delete(client, note)
+    assert refreshed(letter).hold_reason == HoldReason.ERASED
