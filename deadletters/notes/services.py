@@ -18,7 +18,6 @@ from django.utils.translation import gettext as _
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize_ignoring_limits, authorize_letter, authorize_selection
 from deadletters.base.fields import clean_note
-from deadletters.base.permissions import REVEAL
 from deadletters.base.source_permissions import (
     SourceDenied,
     explain_refusal,
@@ -127,9 +126,8 @@ def add_subject_note_and_hold(*, subject_type: str, subject_id: str, text: str, 
         ValidationError: The text is invalid, or there are more than `bulk.MAX_LETTERS` letters to hold.
     """
     actor = authorize_subject_note(user, subject_type, subject_id)
-    # Holding the letters that mask the ID would confirm a guess, unless a page shows this ID.
-    is_shown = select_links(subject_type, subject_id).exists() or bool(list_subject_queues(subject_type, subject_id))
-    links = select_links(subject_type, subject_id, with_secret=is_shown or get_allowed_sources(user, REVEAL).is_all)
+    # Letters that mask the ID are held too. That can confirm a guess, but otherwise a refunded order could still run.
+    links = select_links(subject_type, subject_id, with_secret=True)
     letters = DeadLetter.objects.filter(pk__in=links.values("dead_letter"), recovery_status__in=UNRESOLVED)
     sources = get_allowed_sources(user, ACTIONS["note"].permission)
     permitted = letters.filter(sources.as_filter()).order_by()

@@ -223,7 +223,7 @@ def test_note_on_a_retrying_subject_names_it_unless_its_message_masks_the_id(pag
 
 @pytest.mark.parametrize("error", [Terminal, ValueError], ids=["letter", "retrying"])
 @pytest.mark.parametrize("is_masked_first", [True, False])
-def test_note_confirms_no_guess_at_a_masked_subject(page, handlers, settings, error, is_masked_first):
+def test_found_note_confirms_no_guess_at_a_masked_subject(page, handlers, settings, error, is_masked_first):
     @handles("test.Ship")
     def ship(message):
         raise attribute(error("no"), Subject("customer", message.payload["email"]))
@@ -240,10 +240,9 @@ def test_note_confirms_no_guess_at_a_masked_subject(page, handlers, settings, er
     user = create_user("sue", "Support")
     for subject in ("customer:lena@shop.example", "customer:nina@shop.example", "order:9"):
         subject_type, subject_id = subject.split(":")
-        _note, hold = note_services.add_subject_note_and_hold(
+        note_services.add_subject_note_and_hold(
             subject_type=subject_type, subject_id=subject_id, text=f"Phoned {subject[:10]}", user=user
         )
-        assert not (hold and is_masked_first)
     mask_addresses()
 
     response = find(page, "")
