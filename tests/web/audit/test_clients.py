@@ -57,7 +57,9 @@ def test_client_on_a_unix_socket_has_no_address(client, operator):
 
 
 def test_each_interface_records_its_own_client_without_a_middleware(settings, admin_client, operator):
-    settings.MIDDLEWARE = [name for name in settings.MIDDLEWARE if not name.startswith("deadletters.")]
+    settings.MIDDLEWARE = [
+        name for name in settings.MIDDLEWARE if not name.startswith("deadletters.") or "Session" in name
+    ]
     letter = create_letter()
     secret = shell.run("tokens", "create", "olga", "--name", "deploy").out.strip()
     (token,) = shell.parse_json_lines(shell.run("tokens", "list", "--json"))
