@@ -8,11 +8,13 @@ them.
 The files stay in the spool, and are parked again if the queue loses them. So the dashboard may receive a failure more
 than once. All copies have the same `record_id`, by which it ignores the later ones.
 
-A message in the queue is a JSON array of records.
+A message in the queue is a JSON array of records. Brokers count messages, not bytes, so the queue is limited in its
+length and in the size of a message. Once it has its full length, workers add their records to the existing messages.
 """
 
 import fcntl
 import json
+import math
 import re
 import threading
 import time
@@ -20,6 +22,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from hashlib import sha256
+from itertools import islice
 from typing import TYPE_CHECKING, Any, BinaryIO, Literal
 from uuid import uuid4
 
@@ -45,6 +48,14 @@ MAX_MESSAGES = 500
 """The limit of the queue's length. Workers that park at the same moment can exceed it by one message each."""
 MESSAGE_BYTES = 100_000
 """The size limit of a message, which suits SQS even after kombu has encoded it. A larger record is not parked."""
+NEARLY_FULL = 0.8
+"""A full queue keeps this fraction of `MAX_MESSAGES`, although its count omits the messages that are being extended."""
+MAX_SEARCHED_MESSAGES = 10
+"""How many messages in a row may have no room for a record before a worker gives up for a while."""
+LOADED_RECORDS = 50
+"""How many records a worker holds in memory while it looks for room."""
+OVERFLOW_WARNING_SECONDS = 86_400
+"""How long a worker reports that it has found the queue full."""
 BROKER_TIMEOUT_SECONDS = 5
 MAX_BACKOFF_SECONDS = 600
 MARKER_SECONDS = 3_600
@@ -57,6 +68,7 @@ PARKED_KINDS = ("failure", "success")
 _PLAIN_TYPES = ("application/x-python-serialize", "application/x-yaml")
 """The content types, of those for which a record has "decoded", that any reader of the broker can decode."""
 _LEDGER = "parked-records"
+_REDIS_IS_HALF_FULL = "Redis uses half of its maxmemory, and the rest is left for tasks"
 
 
 class Parking:
@@ -78,6 +90,9 @@ class Parking:
         self.last_progress = 0.0
         self.ledger = Ledger(self.spool)
         self.repeat_backoff = Backoff(max_seconds=MAX_BACKOFF_SECONDS)
+        self._search_backoff = Backoff()
+        self._lacks_memory = False
+        self._overflow_warning, self._overflow_time = "", -math.inf
         self._lost_ids: set[str] = set()
         """The records that the queue has lost, and that wait for `repeat_backoff` before they are parked again."""
         self._skipped_ids: set[str] = set()
@@ -94,9 +109,12 @@ class Parking:
             self.readers.append(Reader(self, name_queue(capture.source, *capture.address)))
 
     def list_warnings(self) -> Iterator[str]:
-        if self.is_temporary and self.capture.options.warn_if_temporary and (self.broker_error or not self.is_needed):
+        cannot_park = self.broker_error or self._lacks_memory or not self.is_needed
+        if self.is_temporary and self.capture.options.warn_if_temporary and cannot_park:
             reason = "only RabbitMQ, Redis and SQS can keep copies. Set"
-            if self.is_needed:
+            if self._lacks_memory:
+                reason = f"{_REDIS_IS_HALF_FULL}. Raise maxmemory, or set"
+            if self.broker_error:
                 reason = (
                     f"the broker's queue {self.queue} cannot be used ({self.broker_error}). Allow the worker to "
                     "declare and use that queue, or set"
@@ -108,6 +126,8 @@ class Parking:
             )
         yield from (warning for name, warning in self._unparked.copy().values() if self.spool.contains(name))
         yield from (reader.refusal for reader in self.readers if reader.refusal)
+        if time.monotonic() < self._overflow_time + OVERFLOW_WARNING_SECONDS:
+            yield self._overflow_warning
 
     def park(self, *, is_last_call: bool = False) -> None:
         """Copy the unsent failures that the queue lacks to the broker, while it has room. An error is only logged."""
@@ -115,7 +135,7 @@ class Parking:
             return
         try:
             with self.ledger.lock():
-                if self.ledger.record_ids or self._lost_ids or any(self._group_unparked()):
+                if self.ledger.record_ids or self._lost_ids or any(self._read_unparked()):
                     with self.connect() as publisher:
                         self._park(publisher, is_last_call=is_last_call)
         except Exception as error:  # Each of kombu's transports has its own errors.
@@ -128,19 +148,65 @@ class Parking:
         if self._lost_ids and (is_last_call or not self.repeat_backoff.seconds_left):
             self._lost_ids = set()
             self.repeat_backoff.add_failure()
-        for records in self._group_unparked():
-            if reason := self._explain_lack_of_room(channel):
-                self._warn_of_unparked("room", records[-1], reason)
+        if is_last_call:
+            self._search_backoff.reset()
+        unparked = self._read_unparked()
+        waiting: list[tuple[Record, int]] = []
+        while waiting := [*waiting, *islice(unparked, LOADED_RECORDS - len(waiting))]:
+            if self._is_redis_half_full(channel):
+                self._warn_of_unparked("room", waiting[-1][0], _REDIS_IS_HALF_FULL)
                 return
+            room = self._find_room(publisher, channel, waiting)
+            if not room:
+                self._warn_of_unparked("room", waiting[-1][0], f"the broker's queue {self.queue} is full")
+                return
+            old_records, records, acknowledge = room
             try:
-                _publish(publisher, self.queue, records)
+                _publish(publisher, self.queue, old_records + records)
             except MessageTooLarge:
                 for record in records:
                     self._skip_large(record)
                 return  # RabbitMQ has closed the channel, so the next call parks the others.
+            acknowledge()  # Only now, so that a worker that is killed loses none of `old_records`.
             self._check_queue(channel, records)
             self.readers[0].backoff.reset()
+            waiting = [(record, size) for record, size in waiting if record not in records]
         self._unparked.pop("room", None)
+
+    def _find_room(
+        self, publisher: Publisher, channel: Any, waiting: list[tuple[Record, int]]
+    ) -> tuple[list[Record], list[Record], Callable[[], object]] | None:
+        """Find a message for some of the `waiting` records: a new one, or at the queue's limit an existing one.
+
+        Return the message's records, the waiting records that fit, and a function that deletes the existing message.
+        Return None if no room was found.
+        """
+        if self.ledger.message_count < MAX_MESSAGES:
+            return [], _select_fitting([], waiting), lambda: None
+        if self._search_backoff.seconds_left:
+            return None
+        for _ in range(MAX_SEARCHED_MESSAGES):
+            if self.driver == "redis":
+                # Rotate the list, because kombu loses a message if the worker is killed just after it has popped it.
+                key = channel.global_keyprefix + self.queue
+                item = channel.client.rpoplpush(key, key)
+                if not item:
+                    break
+                message = channel.message_to_python(json.loads(item))
+                acknowledge = partial(channel.client.lrem, key, 1, item)
+            elif message := channel.basic_get(self.queue, no_ack=False):
+                acknowledge = partial(channel.basic_ack, message.delivery_tag)
+            else:
+                break
+            old_records = _parse_message(get_body_bytes(message.body, message.content_encoding))
+            if records := _select_fitting(old_records, waiting):
+                self._search_backoff.reset()
+                return old_records, records, acknowledge
+            if self.driver != "redis":  # A requeued message would be the next one again.
+                _publish(publisher, self.queue, old_records)
+                acknowledge()
+        self._search_backoff.add_failure()
+        return None
 
     def _check_queue(self, channel: Any, published: list[Record] | None = None) -> None:
         """Update the ledger: notice if the queue has lost messages, and add the records that were just `published`.
@@ -149,8 +215,9 @@ class Parking:
         this worker looks. On Redis, which often restarts without its data, the marker still reveals the loss.
         """
         count, marker = self.declare(channel), self.ledger.marker
+        min_count = min(self.ledger.message_count, NEARLY_FULL * MAX_MESSAGES)
         # The count of SQS is approximate, so only an empty queue is evidence.
-        has_shrunk = count < self.ledger.message_count and (self.driver != "sqs" or not count)
+        has_shrunk = count < min_count and (self.driver != "sqs" or not count)
         if has_shrunk or (marker and not channel.client.pexpire(marker, MARKER_SECONDS * 1_000)):
             self._lost_ids |= self.ledger.record_ids
             self.ledger.clear()
@@ -163,18 +230,11 @@ class Parking:
                 channel.client.delete(marker)
         self.ledger.add([record["record_id"] for record in published or ()], count, new_marker)
 
-    def _explain_lack_of_room(self, channel: Any) -> str:
-        """Return the reason why the broker must not get another message, or ""."""
-        if self.ledger.message_count >= MAX_MESSAGES:
-            return f"the broker's queue {self.queue} has reached its limit of {MAX_MESSAGES} messages"
-        if self.driver == "redis" and _measure_memory(channel) >= 0.5:
-            return "Redis uses half of its maxmemory, and the rest is left for tasks"
-        return ""
+    def _is_redis_half_full(self, channel: Any) -> bool:
+        return self.driver == "redis" and _measure_memory(channel) >= 0.5
 
-    def _group_unparked(self) -> Iterator[list[Record]]:
-        """Yield the records of each message that is still to be parked, oldest first."""
-        records: list[Record] = []
-        message_size = 0
+    def _read_unparked(self) -> Iterator[tuple[Record, int]]:
+        """Yield each record that is still to be parked, oldest first, with the bytes that it adds to a message."""
         for record in self.spool.read_unsent(skip=self.ledger.record_ids | self._lost_ids | self._skipped_ids):
             if record.get("kind") not in PARKED_KINDS:
                 self._skipped_ids.add(record["record_id"])
@@ -188,13 +248,7 @@ class Parking:
             if size > MESSAGE_BYTES:
                 self._skip_large(record)
                 continue
-            if message_size + size > MESSAGE_BYTES or len(records) == BATCH_SIZE:
-                yield records
-                records, message_size = [], 0
-            records.append(copy)
-            message_size += size
-        if records:
-            yield records
+            yield copy, size
 
     def _skip_large(self, record: Record) -> None:
         self._skipped_ids.add(record["record_id"])
@@ -208,6 +262,25 @@ class Parking:
         if limit not in self._unparked:
             log.error("%s One of them is the %s.", warning, describe(record))
         self._unparked[limit] = record["record_id"], warning
+
+    def check_overflow(self, channel: Any, message_count: int) -> None:
+        """Warn if the queue may have run out of room, because a worker that was replaced cannot report that itself."""
+        if message_count >= NEARLY_FULL * MAX_MESSAGES:
+            reason = f"was at or near its limit of {MAX_MESSAGES} messages"
+        elif message_count and self._is_redis_half_full(channel):
+            reason = "could not grow, because Redis used half of its maxmemory"
+        else:
+            return
+        self._overflow_warning = (
+            f"After an outage, the broker's queue {self.queue} {reason}. If containers were replaced during the "
+            "outage, failures may have been lost with their spools. Look for them in those workers' logs."
+        )
+        self._overflow_time = time.monotonic()
+        log.warning(self._overflow_warning)
+
+    def check_memory(self, channel: Any) -> None:
+        """Notice, before the next outage, that Redis is too full for parking even without the parked failures."""
+        self._lacks_memory = self.is_needed and self._is_redis_half_full(channel)
 
     def note_heartbeat(self) -> None:
         """Make `take_back` due, because the dashboard works and another worker may have parked failures."""
@@ -288,6 +361,8 @@ class Reader:
             self._unread_count, self._has_refusals = count, False
         # Test the dashboard first. To the workers that are parking, a message that has been taken looks lost.
         is_dashboard_up = not self._unread_count or self._send([], {})
+        if is_dashboard_up and self.queue == self.parking.queue:
+            self.parking.check_overflow(channel, count)
         # Refused records return to the end of the queue, so a pass ends after the messages that it began with.
         while is_dashboard_up and self._unread_count and (delivery := self._get_message(channel)):
             self._unread_count -= 1
@@ -298,6 +373,7 @@ class Reader:
                 return False
         if is_dashboard_up:
             self._unread_count = None
+            self.parking.check_memory(channel)
         if not is_dashboard_up or self._has_refusals:
             self.backoff.add_failure()
             return True
@@ -443,6 +519,17 @@ def _measure_memory(channel: Any) -> float:
         memory = channel.client.info("memory")
         return float(memory["used_memory"] / memory["maxmemory"])
     return 0
+
+
+def _select_fitting(old_records: list[Record], waiting: list[tuple[Record, int]]) -> list[Record]:
+    """Return those of the `waiting` records, each given with its size, that fit in a message with `old_records`."""
+    free_bytes = MESSAGE_BYTES - (len(json.dumps(old_records)) if old_records else 0)
+    records: list[Record] = []
+    for record, size in waiting:
+        if size <= free_bytes and len(old_records) + len(records) < BATCH_SIZE:
+            records.append(record)
+            free_bytes -= size
+    return records
 
 
 def _publish(publisher: Publisher, queue: str, records: list[Record]) -> None:

@@ -281,6 +281,7 @@ def test_foreign_message_in_the_queue_becomes_a_letter(start, body):
 @pytest.mark.parametrize("app", ["valkey", RABBITMQ], indirect=True)
 def test_one_limit_covers_all_workers_and_the_rest_stays_in_their_spools(start, app, monkeypatch):
     monkeypatch.setattr(parking, "MAX_MESSAGES", 3, raising=False)
+    monkeypatch.setattr(parking, "OVERFLOW_WARNING_SECONDS", 0)
     workers = [start(app=app) for _ in range(3)]
     for _outage in range(2):
         task_ids = [worker.add(body="x" * 60_000) for worker in workers for _ in range(2)]
@@ -296,12 +297,127 @@ def test_one_limit_covers_all_workers_and_the_rest_stays_in_their_spools(start, 
     assert DeadLetter.objects.count() == 12
 
 
+@pytest.mark.parametrize("app", ["valkey", RABBITMQ, SQS], indirect=True)
+def test_trickle_of_small_failures_fills_the_bytes_of_the_queue_and_no_more(start, app, monkeypatch):
+    monkeypatch.setattr(parking, "MAX_MESSAGES", 3)
+    monkeypatch.setattr(parking, "MESSAGE_BYTES", 3_000)
+    workers = [start(app=app) for _ in range(2)]
+
+    for worker in workers * 18:
+        worker.add()
+        worker.parking.park()
+
+    bodies = workers[0].read_messages()
+    assert len(bodies) == 3
+    assert all(2_500 < len(body) <= 3_000 for body in bodies)
+    task_ids = [record["id"] for body in bodies for record in json.loads(body)]
+    assert len(task_ids) == len(set(task_ids))
+    assert [len(worker.report_warnings()) for worker in workers] == [1, 1]
+
+
+@pytest.mark.parametrize("app", ["valkey", RABBITMQ], indirect=True)
+def test_small_failure_passes_full_messages_and_failures_that_fit_nowhere(start, app, monkeypatch):
+    monkeypatch.setattr(parking, "MAX_MESSAGES", 3)
+    worker = start(app=app)
+    task_ids = [worker.add(body="x" * size) for size in (99_000, 99_000, 60_000)]
+    worker.parking.park()
+    for _ in range(2):
+        worker.add(body="x" * 99_000)
+    task_ids.append(worker.add(body="x" * 2_000))
+
+    worker.parking.park()
+
+    assert worker.list_parked_ids() == sorted(task_ids)
+
+
+@pytest.mark.parametrize("app", ["valkey", RABBITMQ], indirect=True)
+@pytest.mark.parametrize("is_published", [False, True])
+def test_worker_that_ends_while_it_extends_a_message_loses_no_failure(start, app, monkeypatch, is_published):
+    monkeypatch.setattr(parking, "MAX_MESSAGES", 1)
+    lost, interrupted, publish = start(app=app), start(app=app), parking._publish
+    task_id = lost.add()
+    lost.parking.park()
+    interrupted.add()
+    monkeypatch.setattr(parking, "_publish", lambda *args: sys.exit(is_published and publish(*args)))
+
+    with pytest.raises(SystemExit):
+        interrupted.parking.park()
+
+    eventually(lambda: lost.list_parked_ids().count(task_id) == 1 + is_published, "the old message is in the queue")
+
+
+@pytest.mark.parametrize("app", ["valkey", RABBITMQ], indirect=True)
+def test_message_that_another_worker_extends_does_not_look_lost_but_a_purge_does(start, app, monkeypatch):
+    monkeypatch.setattr(parking, "MAX_MESSAGES", 5)
+    worker, other, publish, task_ids = start(app=app), start(app=app), parking._publish, []
+    for _ in range(5):
+        task_ids.append(worker.add())
+        worker.parking.park()
+    other_id = other.add()
+
+    def publish_after_another_round(*args):
+        monkeypatch.setattr(parking, "_publish", publish)
+        worker.parking.park()
+        publish(*args)
+
+    monkeypatch.setattr(parking, "_publish", publish_after_another_round)
+    other.parking.park()
+
+    assert worker.list_parked_ids() == sorted([*task_ids, other_id])
+    worker.purge()
+    worker.parking.park()
+    assert worker.list_parked_ids() == sorted(task_ids)
+
+
+@pytest.mark.parametrize(("failure_count", "warning_count"), [(1, 0), (3, 1)])
+def test_worker_that_empties_a_full_queue_warns_for_a_while(start, monkeypatch, failure_count, warning_count):
+    monkeypatch.setattr(parking, "MAX_MESSAGES", 2)
+    lost, worker = start(), start()
+    for _ in range(failure_count):
+        lost.add(body="x" * 60_000)
+    lost.parking.park()
+
+    worker.step()
+    worker.step()
+
+    assert [worker.parking.queue in warning for warning in worker.report_warnings()] == [True] * warning_count
+    monkeypatch.setattr(parking, "OVERFLOW_WARNING_SECONDS", 0)
+    assert worker.report_warnings() == []
+
+
+@pytest.mark.slow
+def test_worker_that_finds_failures_in_a_half_full_redis_warns(start, valkey):
+    lost, worker = start(app=valkey.app), start(app=valkey.app, warn_if_temporary=False)
+    lost.add()
+    lost.parking.park()
+    valkey.config_set("maxmemory", int(valkey.info("memory")["used_memory"] * 1.7))
+
+    worker.step()
+
+    (warning,) = worker.report_warnings()
+    assert "maxmemory" in warning
+
+
+@pytest.mark.slow
+def test_half_full_redis_is_reported_before_an_outage_until_it_has_room(start, valkey):
+    valkey.config_set("maxmemory", int(valkey.info("memory")["used_memory"] * 1.7))
+    worker = start(app=valkey.app)
+
+    worker.step()
+
+    (warning,) = worker.report_warnings()
+    assert "maxmemory" in warning
+    valkey.config_set("maxmemory", valkey.info("memory")["used_memory"] * 4)
+    worker.step()
+    assert worker.report_warnings() == []
+
+
 def test_rest_is_parked_once_the_queue_has_room(start, monkeypatch):
     monkeypatch.setattr(parking, "MAX_MESSAGES", 1, raising=False)
     first, second = start(), start()
-    first.add()
+    first.add(body="x" * 60_000)
     first.parking.park()
-    task_id = second.add()
+    task_id = second.add(body="x" * 60_000)
     second.parking.park()
     first.step()
 
