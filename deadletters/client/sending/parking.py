@@ -205,6 +205,7 @@ class Parking:
             if self.driver != "redis":  # A requeued message would be the next one again.
                 _publish(publisher, self.queue, old_records)
                 acknowledge()
+        self.declare(channel)  # A round trip, because RabbitMQ may miss an acknowledgement just before a disconnect.
         self._search_backoff.add_failure()
         return None
 
