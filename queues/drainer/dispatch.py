@@ -162,7 +162,6 @@ def prepare(delivery: Delivery) -> Callable[[], object] | Result:
         # `hook_for` marks an `on_dead_letter` hook, which receives a `DeadLetter` instead of a `Message`.
         argument = _prepare_hook(delivery, message) if handler.hook_for else message
         delivery.headers = get_headers(argument)
-        delivery.hook_letter_id = argument.id if handler.hook_for else None
         unset = get_unset(read_metadata(body.metadata, conf().max_payload_depth)) if handler.declaration else ""
         return _with_tracing(partial(call_with_message, handler.get_entry_point(unset), argument), message)
     except PayloadUnreadable as error:
@@ -175,6 +174,7 @@ def _prepare_hook(delivery: Delivery, message: Message) -> DeadLetter:
     Also sets `delivery.hide_secrets`, so that the letter's secrets are masked if the hook fails.
     """
     letter = hooks.parse_dead_letter(message)
+    delivery.hook_letter_id = letter.id
     with suppress(DeadLetterPurged):  # The letter may have been deleted since this message was queued.
         delivery.hide_secrets = letter.read().hide_secrets
     return letter
