@@ -50,7 +50,7 @@ CHANGED_TABLES = {
     "django_content_type": "SELECT id, model FROM django_content_type WHERE model <> 'schedule'",
     "wh_dead_letters": "SELECT to_jsonb(l) - 'hold_reason' FROM wh_dead_letters l",
 }
-SCHEDULE_TABLES = "^(django_migrations|django_celery_beat_.*|queues_due_work|deadletters_schedules)$"
+BOOKKEEPING_TABLES = "^(django_migrations|django_celery_beat_.*|queues_(due_work|identity)|deadletters_schedules)$"
 
 
 def read_contents(host):
@@ -58,7 +58,7 @@ def read_contents(host):
     tables = host.query(
         "SELECT relname FROM pg_class WHERE relnamespace = 'public'::regnamespace AND relkind IN ('r', 'p')"
         " AND NOT relispartition AND relname !~ %s",
-        [SCHEDULE_TABLES],
+        [BOOKKEEPING_TABLES],
     )
     with psycopg.connect(get_conninfo(host.database)) as connection:
         return {
