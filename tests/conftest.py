@@ -30,6 +30,7 @@ from tests.support.unrelated import add_unrelated_rows
 _USED_TABLES_SQL = """
 SELECT relname FROM pg_class
  WHERE relnamespace = current_schema()::regnamespace AND relkind = 'r' AND pg_relation_size(oid) > 0
+   AND relname <> 'queues_identity'  -- Loading its row again would be a restore, which pauses the queues.
 """
 _DUMP_SQL = "SELECT '{0}', json_agg(t ORDER BY t::text)::text FROM {0} t"
 _LOAD_SQL = "DELETE FROM {0}; INSERT INTO {0} SELECT * FROM json_populate_recordset(NULL::{0}, %s)"

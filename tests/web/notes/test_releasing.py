@@ -276,7 +276,7 @@ def test_author_releases_only_the_letters_of_their_sources(signed_in, stranger):
     assert refreshed(payroll).recovery_status == HELD
 
 
-def test_note_on_a_scheduled_call_takes_the_hold_of_its_older_calls_with_it(settings, operator, page):
+def test_note_on_a_scheduled_call_takes_the_hold_of_its_older_calls_with_it(settings, handlers, operator, page):
     BillingShop(settings).fail_runs([7, 7, 7])
     newest = DeadLetter.objects.latest("first_dead_lettered_at")
     note, hold = add_note_and_hold(dead_letter_id=newest.pk, user=operator, text=TEXT)
