@@ -1,0 +1,59 @@
+"""Describe the call that a beat entry makes, so that another process can make the same call once.
+
+The arguments of a `beat_schedule` are not stored, and a web process can have other settings than beat. So beat stores
+a digest of each call, and a process may send an entry only if its own call has that digest.
+"""
+
+import json
+import pickle
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Any, NamedTuple, Self
+
+from django.utils.crypto import salted_hmac
+
+_BEAT_HEADER = "celery_beat_task"
+"""Beat adds this header to each task, and thereby to the entry's own `headers` option, if there is one."""
+
+
+class Call(NamedTuple):
+    """An entry's task, arguments and options, without the options that suit only one run."""
+
+    task: str
+    args: list[Any]
+    kwargs: dict[str, Any]
+    options: dict[str, Any]
+
+    @classmethod
+    def from_item(cls, item: Mapping[str, Any]) -> Self:
+        """Convert an item of `beat_schedule`. Raises TypeError or ValueError if a part has the wrong type."""
+        options = dict(item.get("options") or {})
+        options.pop("task_id", None)
+        options.pop("eta", None)
+        if isinstance(options.get("expires"), datetime | str):  # A number of seconds counts from each send.
+            del options["expires"]
+        options["headers"] = {**(options.get("headers") or {}), _BEAT_HEADER: True}
+        return cls(str(item["task"]), list(item.get("args") or ()), {**(item.get("kwargs") or {})}, options)
+
+
+def get_call_digest(item: Mapping[str, Any]) -> str:
+    """Return the digest of an item of `beat_schedule`, or "" if its call cannot be compared.
+
+    The digest is keyed with SECRET_KEY, so that a reader of the database cannot check a guess at an argument.
+    """
+    try:
+        text = json.dumps(_normalize(Call.from_item(item)))
+    except Exception:  # noqa: BLE001 - pickling an argument runs the project's code
+        return ""
+    return salted_hmac("deadletters.schedule", text, algorithm="sha256").hexdigest()
+
+
+def _normalize(value: object) -> object:
+    """Return a value's JSON form, which does not depend on the order of a set or of a dictionary."""
+    if isinstance(value, Mapping):
+        return {"items": sorted(map(_normalize, value.items()), key=str)}
+    if isinstance(value, set | frozenset):
+        return {"set": sorted(map(_normalize, value), key=str)}
+    if isinstance(value, list | tuple):
+        return [_normalize(each) for each in value]
+    return pickle.dumps(value, protocol=5).hex()  # `repr` can omit fields, or include a memory address.
