@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import NamedTuple
+from uuid import UUID
 
 from celery.app import app_or_default
 from django.db import models
@@ -65,6 +66,21 @@ class Job(NamedTuple):
     name: str
 
 
+class Failure(NamedTuple):
+    """The failure of a run, or of beat's attempt to send it. `error` is masked."""
+
+    at: datetime
+    error: str
+    letter_id: UUID | None
+
+
+class OpenLetters(NamedTuple):
+    """How many of an entry's letters are open or held, up to `MAX_COUNTED_LETTERS`, and which is the newest."""
+
+    total: int
+    newest_id: UUID
+
+
 @dataclass(kw_only=True)
 class Status:
     """The state of an entry.
@@ -72,6 +88,11 @@ class Status:
     Attributes:
         due_at: The first due time that has neither a success nor a failure, if there is one.
         cause: A masked sentence that says why the entry is missed or not watched, if that is known.
+        queue: The Celery queue to which beat sends the entry, not masked, or "" if it is unknown.
+        sent_at: When a run that has not started was sent.
+        running_since, retrying_since: At most one is set, while the newest run that has started has no outcome.
+        failure: Set if the newest run that has an outcome has failed.
+        is_send_overdue: Beat could not send the entry, and the grace has passed. No letter reports such a failure.
     """
 
     entry: Entry
@@ -80,6 +101,13 @@ class Status:
     last_success_at: datetime | None = None
     due_at: datetime | None = None
     cause: str = ""
+    queue: str = ""
+    sent_at: datetime | None = None
+    running_since: datetime | None = None
+    retrying_since: datetime | None = None
+    failure: Failure | None = None
+    open_letters: OpenLetters | None = None
+    is_send_overdue: bool = False
 
     def get_next_run(self, now: datetime) -> datetime | None:
         """Return when beat will next send the entry. For an interval, that can be an estimate."""
@@ -89,7 +117,7 @@ class Status:
         if not timing.seconds:
             return timing.get_due_time(now)
         last_run_at = self.entry.last_sent_at or self.last_success_at or schedule.counts_from
-        due_at = timing.get_due_time(last_run_at)
+        due_at = timing.get_next_send(last_run_at, self.entry.last_sent_at)
         return due_at if due_at is None or due_at > now else now + (due_at - now) % timedelta(seconds=timing.seconds)
 
 
@@ -156,9 +184,9 @@ def _judge(status: Status, failed_at: datetime | None, now: datetime) -> None:
     timing, counts_from = status.entry.timing, status.entry.schedule.counts_from
     outcome_at = max(filter(None, [status.last_success_at, failed_at, counts_from]))
     has_outcome = outcome_at > counts_from
-    status.due_at = timing.get_due_time(outcome_at + CLOCK_SKEW)
+    status.due_at = timing.get_next_send(outcome_at + CLOCK_SKEW, status.entry.last_sent_at)
     if timing.is_one_off and status.due_at:
-        first_due_at = timing.get_due_time(counts_from) or status.due_at
+        first_due_at = timing.get_next_send(counts_from, None) or status.due_at
         status.due_at = None if has_outcome and outcome_at + CLOCK_SKEW >= first_due_at else first_due_at
 
     if status.due_at and status.due_at <= now and status.due_at + timing.get_grace(status.due_at) <= now:
@@ -206,7 +234,7 @@ def _explain(missed: Sequence[Status]) -> None:
     has_beat = beat_watch.get_last_tick() is not None
 
     for status in missed:
-        queue = queues.get(status.entry.schedule.name)
+        queue = status.queue = queues.get(status.entry.schedule.name, "")
         if not status.job.name:
             status.cause = gettext("The entry passes no message_type.")
         elif status.job.source == INBOX and status.job.name in queued:

@@ -14,6 +14,8 @@ from deadletters.recovery.progress import format_exact_duration
 
 MIN_GRACE = timedelta(minutes=10)
 MAX_GRACE = timedelta(hours=1)
+MIN_POSTPONEMENT = timedelta(hours=1)
+MAX_POSTPONEMENT = timedelta(days=1)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -55,17 +57,36 @@ class Timing:
         start = datetime.fromisoformat(self.starts_at) if self.starts_at else after
         try:
             if self.seconds is not None:
-                return start if start > after else after + timedelta(seconds=self.seconds)
+                return max(start, after + timedelta(seconds=self.seconds))
             if self.crontab and (crontab := _load_crontab(self.crontab, self.zone)):
                 return _get_next_match(crontab, max(start, after))
         except OverflowError, ValueError:  # After the year 9999, which some projects use for "never".
             return None
         return start if start > after and not self.other else None
 
+    def get_next_send(self, after: datetime, last_sent_at: datetime | None) -> datetime | None:
+        """Return the first due time after `after`. An interval counts from beat's last send, if that is known."""
+        due_at = self.get_due_time(after)
+        if self.seconds is None or due_at is None:
+            return due_at
+        if last_sent_at is None:  # Beat sends a row that has never run at its start time.
+            start = datetime.fromisoformat(self.starts_at) if self.starts_at else after
+            return start if start > after else due_at
+        if last_sent_at > after:
+            return min(due_at, last_sent_at)
+        following_at = self.get_due_time(last_sent_at)
+        return following_at if following_at and following_at > after else due_at
+
     def get_grace(self, due_at: datetime) -> timedelta:
+        return min(max(self._get_interval(due_at), MIN_GRACE), MAX_GRACE)
+
+    def get_postponement(self, due_at: datetime) -> timedelta:
+        """Return the time that replaces the grace while a run is running or retrying."""
+        return min(max(self._get_interval(due_at), MIN_POSTPONEMENT), MAX_POSTPONEMENT)
+
+    def _get_interval(self, due_at: datetime) -> timedelta:
         following_at = self.get_due_time(due_at)
-        interval = following_at - due_at if following_at else MAX_GRACE
-        return min(max(interval, MIN_GRACE), MAX_GRACE)
+        return following_at - due_at if following_at else timedelta.max
 
     def describe(self) -> str:
         """Return words such as "Every 5 min" or "At 06:00 (Europe/Oslo)"."""

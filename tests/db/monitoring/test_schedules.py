@@ -248,6 +248,28 @@ def test_row_can_have_a_period_that_the_admin_does_not_offer(period, days, state
     assert get_status(from_now(days=days)).state == state
 
 
+@pytest.mark.parametrize(
+    ("ran_days_ago", "starts_in_hours", "due_in_hours"),
+    [(1, 1, 6 * 24), (1, -1, 6 * 24), (1, 10 * 24, 10 * 24), (9, 1, 1), (None, 1, 1)],
+)
+def test_start_time_does_not_shorten_an_interval(ran_days_ago, starts_in_hours, due_in_hours):
+    now = database_now()
+    create_row(
+        interval=IntervalSchedule.objects.create(every=7, period="days"),
+        last_run_at=ran_days_ago and now - ran_days_ago * 24 * HOUR,
+        start_time=now + starts_in_hours * HOUR,
+    )
+    entries.update()
+    due_at = now + due_in_hours * HOUR
+
+    assert get_status(due_at - MINUTE).state == "not_due"
+    assert get_status().get_next_run(now) == due_at
+    assert get_status(due_at + HOUR).state == "missed"
+
+    PeriodicTask.objects.update(last_run_at=due_at)  # Beat has sent the row, but the task is lost.
+    assert get_status(due_at + HOUR).state == "missed"
+
+
 @pytest.mark.parametrize("is_clocked", [True, False])
 def test_one_off_is_due_once(is_clocked):
     schedule = {"clocked": ClockedSchedule.objects.create(clocked_time=from_now(hours=1))} if is_clocked else {}
