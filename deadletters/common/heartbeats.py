@@ -17,3 +17,6 @@ DEFAULT_VISIBILITY_TIMEOUTS = {"redis": 3_600, "sqs": 1_800}
 
 These are kombu's defaults. RabbitMQ has no entry, because it redelivers a lost message at once.
 """
+
+MEASURES_QUEUES = "queue_lengths"
+"""The entry in a heartbeat's `checks` by which a worker offers to measure the queues of its broker."""

@@ -8,6 +8,7 @@ A value that is documented as "not masked" may contain secrets.
 """
 
 from deadletters.models.activity import AuditText, LegalHold, Note, OperatorAction, SavedView
+from deadletters.models.celery_queues import CeleryQueue, QueueProblem
 from deadletters.models.connectors import ConnectorState, MessageSuccess, TaskDelivery
 from deadletters.models.decisions import Decision, DecisionKind
 from deadletters.models.erasure import Erasure
@@ -57,6 +58,7 @@ from deadletters.models.subjects import DeadLetterSubject, SubjectCount, Subject
 __all__ = [
     "UNRESOLVED",
     "AuditText",
+    "CeleryQueue",
     "ConnectorState",
     "DeadLetter",
     "DeadLetterPayload",
@@ -89,6 +91,7 @@ __all__ = [
     "PolicyMode",
     "PolicyUpdateJob",
     "Poller",
+    "QueueProblem",
     "Reception",
     "RecoveryItem",
     "RecoveryOutcome",

@@ -183,6 +183,7 @@ class SourceWorker(models.Model):
             heartbeats.
         connected_since: Since when the worker has been sending requests without a long gap.
         is_stopped: The worker has reported that it is shutting down.
+        probed_at: When the worker was last appointed to measure the queues of its broker, or reported their lengths.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -225,6 +226,7 @@ class SourceWorker(models.Model):
     connected_since = models.DateTimeField(db_default=Now())
     last_seen_at = models.DateTimeField(db_default=Now())
     is_stopped = models.BooleanField(db_default=False)
+    probed_at = models.DateTimeField(null=True)
 
     objects = SourceWorkerQuerySet.as_manager()
 
@@ -236,6 +238,9 @@ class SourceWorker(models.Model):
         indexes = [
             models.Index(name="deadletters_workers_first_seen", fields=["source", "first_seen_at"]),
             models.Index(name="deadletters_workers_visibility", fields=["source", "visibility_timeout"]),
+            models.Index(
+                name="deadletters_workers_probed", fields=["source", "probed_at"], condition=Q(probed_at__isnull=False)
+            ),
         ]
 
     @classmethod

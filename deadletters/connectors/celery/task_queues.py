@@ -53,9 +53,10 @@ SELECT DISTINCT ON (source, task) source, task, queue
  WHERE queue IS NOT NULL ORDER BY source, task, id DESC
 """  # noqa: S608 - built from constants
 
-# Lists every queue to which those tables route a task.
+# Lists every queue to which those tables route a task, other than the tasks of the package `queues`.
 _ROUTED_QUEUES_SQL = f"""
-SELECT ARRAY(SELECT DISTINCT value FROM ({_ROUTE_TABLES_SQL}) tables, jsonb_each_text(routes))
+SELECT DISTINCT source, value AS queue FROM ({_ROUTE_TABLES_SQL}) tables, jsonb_each_text(routes)
+ WHERE key NOT LIKE 'queues.%%'
 """  # noqa: S608 - built from constants
 
 # Lists the consumed queues, starting with those that have the most workers. Among equals, the queues of single workers
@@ -99,8 +100,14 @@ def load_routes(sources: Collection[str], tasks: Collection[str]) -> dict[tuple[
     return {(row.source, row.task): row.queue for row in rows}
 
 
+def find_routed(sources: Collection[str]) -> set[tuple[str, str]]:
+    """Return the (source, queue) pairs to which the live workers of `sources` route an application's task."""
+    rows = fetch_all(_ROUTED_QUEUES_SQL, {"sources": list(sources), "limit": MAX_VARIANTS})
+    return {(row.source, row.queue) for row in rows}
+
+
 def _list_routed_queues(source: str) -> list[str]:
-    return list(fetch_value(_ROUTED_QUEUES_SQL, {"sources": [source], "limit": MAX_VARIANTS}))
+    return [queue for _source, queue in find_routed([source])]
 
 
 def find_consumed(sources: Collection[str], queues: Collection[str]) -> set[tuple[str, str]]:

@@ -1,0 +1,191 @@
+"""Find the Celery queues of a source that are worth measuring, and the workers that consume them.
+
+A queue is *covered* if a worker consumes it, a task is routed to it or a beat entry names it, and for `MEMORY` after
+that. Routes and beat entries name no broker, so their queues are looked for on each broker that has a live worker.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from typing import NamedTuple
+
+from deadletters.common.heartbeats import MEASURES_QUEUES
+from deadletters.common.text import excerpt
+from deadletters.connectors.celery.task_queues import find_routed
+from deadletters.connectors.registry import get_connectors
+from deadletters.models import CeleryQueue, Schedule
+from deadletters.models.sources import IS_LIVE_SQL
+from queues.conf import conf
+from queues.db import fetch_all
+
+MEMORY = timedelta(days=7)
+MAX_QUEUES = 200
+"""How many queues of a source are measured and listed. A project may give each of its workers a private queue."""
+MAX_NAME_LENGTH = 255
+_IGNORED_PREFIXES = ("deadletters-parked-", "bcast.")
+"""Parked failures are not tasks, and the queue of a broadcast ends with its worker."""
+
+# A worker without queues has a row too, because it shows that its source and its broker have a worker.
+_CONSUMERS_SQL = f"""
+SELECT source, brokers, coalesce(queue, '') AS queue, is_live, sum(workers)::integer AS workers,
+       max(last_seen_at) AS last_seen_at, bool_or(can_measure) AS can_measure
+  FROM (SELECT source, brokers, destinations, {IS_LIVE_SQL} AS is_live, count(*) AS workers,
+               max(last_seen_at) AS last_seen_at, bool_or(%(check)s = ANY (checks)) AS can_measure
+          FROM deadletters_source_workers WHERE source = ANY (%(sources)s) AND last_seen_at > %(since)s
+         GROUP BY 1, 2, 3, 4) alike
+       LEFT JOIN unnest(CASE WHEN is_live THEN destinations ELSE destinations[:50] END) AS queue ON true
+ GROUP BY 1, 2, 3, 4 ORDER BY is_live DESC, cardinality(brokers) DESC, brokers
+"""  # noqa: S608 - built from constants
+
+
+class _Consumers(NamedTuple):
+    """The live, or the other, workers that have the same addresses for their broker and consume one queue."""
+
+    source: str
+    brokers: list[str]
+    queue: str
+    is_live: bool
+    workers: int
+    last_seen_at: datetime
+    can_measure: bool
+
+
+@dataclass
+class CoveredQueue:
+    """A queue, and what the heartbeats say about it.
+
+    Attributes:
+        row: The stored row, or an unsaved one. Its `covered_at` is up to date.
+        workers: The number of live workers that consume the queue.
+        left_at: The last heartbeat among the workers that consumed the queue and are no longer live.
+        is_named: A route or a beat entry names the queue.
+    """
+
+    row: CeleryQueue
+    workers: int = 0
+    left_at: datetime | None = None
+    is_named: bool = False
+
+
+@dataclass
+class Coverage:
+    """The covered queues of one source.
+
+    Attributes:
+        queues: At most `MAX_QUEUES` queues, the most important first. `omitted_count` counts the others.
+        live_brokers: Each `CeleryQueue.broker` that has a live worker. In `measured_brokers`, one of them can measure.
+        last_seen_at: The source's last heartbeat within `MEMORY`.
+        broker_by_address: The `CeleryQueue.broker` for each address, because a broker can have failover URLs and
+            aliases.
+    """
+
+    queues: list[CoveredQueue] = field(default_factory=list)
+    omitted_count: int = 0
+    live_brokers: set[str] = field(default_factory=set)
+    measured_brokers: set[str] = field(default_factory=set)
+    last_seen_at: datetime | None = None
+    broker_by_address: dict[str, str] = field(default_factory=dict)
+
+    def identify_broker(self, addresses: Sequence[str]) -> str:
+        """Return the `CeleryQueue.broker` of a worker's addresses, and remember that they belong together."""
+        addresses = [address[:MAX_NAME_LENGTH] for address in addresses] or [""]
+        known = (self.broker_by_address[address] for address in addresses if address in self.broker_by_address)
+        broker = next(known, addresses[0])
+        for address in addresses:
+            self.broker_by_address.setdefault(address, broker)
+        return broker
+
+
+def load_coverage(sources: Collection[str], now: datetime) -> dict[str, Coverage]:
+    """Return the coverage of each source, in four queries."""
+    stored: dict[str, list[CeleryQueue]] = defaultdict(list)
+    for row in CeleryQueue.objects.filter(source__in=sources).order_by("pk"):
+        stored[row.source].append(row)
+    consumers: dict[str, list[_Consumers]] = defaultdict(list)
+    params = {"sources": list(sources), "since": now - MEMORY, "check": MEASURES_QUEUES}
+    for group in map(_Consumers._make, fetch_all(_CONSUMERS_SQL, params)):
+        consumers[group.source].append(group)
+    named: dict[str, set[str]] = defaultdict(set)
+    for source, queue in find_routed(sources) | _find_scheduled(sources):
+        named[source].add(queue)
+    return {source: _cover(source, stored[source], consumers[source], named[source], now) for source in sources}
+
+
+def _find_scheduled(sources: Collection[str]) -> set[tuple[str, str]]:
+    """Return the (source, queue) pairs that the project's beat entries name."""
+    own_sources = get_connectors().keys() & set(sources)
+    pairs = set()
+    entries = Schedule.objects.filter(is_enabled=True, queue__gt="")
+    for source, queue in entries.values_list("source", "queue").distinct():
+        if source in sources:
+            pairs.add((source, str(queue)))
+        elif source not in get_connectors() and queue not in conf().get_celery_queues():
+            # The task is `queues.send`, or no worker has registered it yet.
+            pairs.update((own_source, str(queue)) for own_source in own_sources)
+    return pairs
+
+
+def _cover(
+    source: str, stored: list[CeleryQueue], consumers: list[_Consumers], named: set[str], now: datetime
+) -> Coverage:
+    coverage = Coverage(broker_by_address={row.broker: row.broker for row in stored})
+    coverage.last_seen_at = max((group.last_seen_at for group in consumers), default=None)
+    queues = {(row.broker, row.name): CoveredQueue(row) for row in stored}
+
+    def cover(broker: str, name: str, at: datetime) -> CoveredQueue:
+        if (broker, name) not in queues:
+            queues[broker, name] = CoveredQueue(CeleryQueue(source=source, broker=broker, name=name, covered_at=at))
+        queue = queues[broker, name]
+        queue.row.covered_at = max(queue.row.covered_at, at)
+        return queue
+
+    for group in consumers:
+        broker = coverage.identify_broker(group.brokers)
+        queue = cover(broker, excerpt(group.queue, MAX_NAME_LENGTH), group.last_seen_at)
+        if group.is_live:
+            queue.workers += group.workers
+            coverage.live_brokers.add(broker)
+            if group.can_measure:
+                coverage.measured_brokers.add(broker)
+        else:
+            queue.left_at = max(queue.left_at or group.last_seen_at, group.last_seen_at)
+    for broker in coverage.live_brokers:
+        for name in named:
+            cover(broker, excerpt(name, MAX_NAME_LENGTH), now).is_named = True
+
+    # In another service, a queue with one of these names is the application's.
+    wakeup_queues = set(conf().get_celery_queues()) - named if source in get_connectors() else set()
+    current_names = {name for broker, name in queues if broker in coverage.live_brokers}
+    relevant = [
+        queue
+        for (broker, name), queue in queues.items()
+        if name not in wakeup_queues
+        and _is_relevant(queue, now, has_moved=name in current_names and broker not in coverage.live_brokers)
+    ]
+    coverage.queues = sorted(relevant, key=_rank)[:MAX_QUEUES]
+    coverage.omitted_count = len(relevant) - len(coverage.queues)
+    return coverage
+
+
+def _is_relevant(queue: CoveredQueue, now: datetime, *, has_moved: bool) -> bool:
+    row = queue.row
+    if not row.name or row.name.startswith(_IGNORED_PREFIXES) or row.covered_at <= now - MEMORY:
+        return False
+    if row.length or queue.workers:
+        return True
+    # Nothing will be sent to the queue of a single worker that has gone, or to one that has moved to another broker.
+    return not (_is_direct(row) or has_moved)
+
+
+def _is_direct(row: CeleryQueue) -> bool:
+    """Return True for the queue that Celery's `worker_direct` gives to one worker."""
+    return row.name.endswith(".dq2")
+
+
+def _rank(queue: CoveredQueue) -> tuple[object, ...]:
+    """Return a sort key that puts private queues last. Stored queues keep their place, and with it their history."""
+    row = queue.row
+    is_private = queue.workers < 2 and not row.length
+    is_unused = not (queue.workers or row.length)
+    return not queue.is_named, _is_direct(row), is_private, is_unused, row.pk is None, row.pk or 0, row.name

@@ -1,0 +1,85 @@
+"""The lengths of a source's Celery queues, as the source's own workers have measured them."""
+
+from datetime import datetime, timedelta
+
+from django.db import models
+from django.utils.translation import gettext_lazy as _
+
+MAX_SAMPLE_AGE = timedelta(minutes=3)
+"""How long a sample describes its queue. A longer time between two samples is a gap, in which anything may happen."""
+NO_WORKER_AFTER = timedelta(minutes=5)
+NO_WORKER_EVIDENCE = timedelta(minutes=4)
+"""How much of `NO_WORKER_AFTER` the samples must span. The rest is the time until the next sample is due."""
+HISTORY = timedelta(hours=1)
+
+
+class QueueProblem(models.TextChoices):
+    """The reason why a queue is not measured. Workers report the first four."""
+
+    REFUSED = "refused", _("The broker refused the request.")
+    UNREACHABLE = "unreachable", _("The broker did not answer.")
+    UNSUPPORTED = "unsupported", _("Only RabbitMQ, Redis and SQS can be measured.")
+    UNKNOWN_QUEUE = "unknown_queue", _("On SQS, only predefined or consumed queues are measured.")
+    INVALID = "invalid", _("The queue's name or its reported length is invalid.")
+    NO_LIVE_WORKER = "no_live_worker", _("No worker is running that could ask the broker.")
+    OLD_CLIENT = "old_client", _("The workers do not measure queues. Upgrade Deadletters on them.")
+    NO_RECENT_SAMPLE = "no_recent_sample", _("No worker has reported a length in the last few minutes.")
+
+
+class CeleryQueue(models.Model):
+    """One queue on one broker of a source, with its latest sample and a summary of the earlier ones.
+
+    Attributes:
+        broker: One of the addresses in `SourceWorker.brokers`, or "" if the workers report none.
+        name: Not masked.
+        covered_at: When the queue was last known to be consumed, routed to or scheduled on.
+        probe_worker_id, probe_started_at: The `SourceWorker.worker_id` whose sample is awaited, and since when.
+        problem: Why the last probe failed, or "" if it succeeded. A failed probe changes none of the following fields.
+        length, measured_at: The latest sample. Tasks that workers already hold are not counted.
+        consumers: The broker's own count of consumers, which only AMQP has.
+        waiting_since: Since when every sample has had tasks.
+        stuck_since: Since when every sample has had tasks, no `consumers`, and at least the previous length.
+        history: `[Unix time, length]` for the last sample of each minute within `HISTORY`, oldest first.
+    """
+
+    id = models.BigAutoField(primary_key=True)
+    source = models.CharField(max_length=50)
+    broker = models.TextField()
+    name = models.TextField()
+    covered_at = models.DateTimeField()
+    probe_worker_id = models.UUIDField(null=True)
+    probe_started_at = models.DateTimeField(null=True)
+    problem = models.TextField(default="")
+    length = models.BigIntegerField(null=True)
+    measured_at = models.DateTimeField(null=True)
+    consumers = models.BigIntegerField(null=True)
+    waiting_since = models.DateTimeField(null=True)
+    stuck_since = models.DateTimeField(null=True)
+    history = models.JSONField(default=list)
+
+    class Meta:
+        db_table = "deadletters_celery_queues"
+        required_db_vendor = "postgresql"
+        default_permissions = ()
+        constraints = [
+            models.UniqueConstraint(name="deadletters_celery_queues_key", fields=["source", "broker", "name"])
+        ]
+
+    def add_sample(self, length: int, *, at: datetime, consumers: int | None = None) -> None:
+        """Update the fields from a successful probe, without saving them."""
+        previous_at = self.measured_at or at
+        # The time goes backwards if the database's clock is stepped.
+        if not timedelta(0) <= at - previous_at <= MAX_SAMPLE_AGE:
+            self.waiting_since = None
+            # A queue that was reported as stuck stays so. Otherwise a gap would resolve its alert, and raise it again.
+            if self.stuck_since and min(at, previous_at) - self.stuck_since < NO_WORKER_EVIDENCE:
+                self.stuck_since = None
+        if length < (self.length or 0):
+            self.stuck_since = None
+        self.waiting_since = (self.waiting_since or at) if length else None
+        self.stuck_since = (self.stuck_since or at) if length and not consumers else None
+
+        seconds = int(at.timestamp())
+        oldest, this_minute = seconds - HISTORY.total_seconds(), seconds - seconds % 60
+        self.history = [sample for sample in self.history if oldest < sample[0] < this_minute] + [[seconds, length]]
+        self.length, self.measured_at, self.consumers, self.problem = length, at, consumers, ""

@@ -1,0 +1,186 @@
+"""Judge each source's Celery queues from the lengths that its workers have measured. Start with `list_sources`."""
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+
+from django.db.models import TextChoices
+from django.utils.translation import gettext_lazy as _
+
+from deadletters.connectors.celery.queue_coverage import Coverage, CoveredQueue, load_coverage
+from deadletters.connectors.celery.workers import has_workers
+from deadletters.connectors.registry import load_all_connectors
+from deadletters.models import CeleryQueue, QueueProblem
+from deadletters.models.celery_queues import HISTORY, MAX_SAMPLE_AGE, NO_WORKER_AFTER, NO_WORKER_EVIDENCE
+from queues.store.controls import database_now
+
+BEHIND_AFTER = timedelta(minutes=30)
+MIN_GROWTH = 100
+MIN_GROWTH_FACTOR = 1.5
+TREND_POINTS = 12
+
+
+class QueueState(TextChoices):
+    """The state of a queue, the worst first. `NOT_MEASURED` is evidence neither of a fault nor of its end."""
+
+    NO_WORKER = "no_worker", _("No worker")
+    FALLING_BEHIND = "falling_behind", _("Falling behind")
+    NOT_MEASURED = "not_measured", _("Not measured")
+    WAITING = "waiting", _("Waiting")
+    EMPTY = "empty", _("Empty")
+
+
+@dataclass(frozen=True, kw_only=True)
+class QueueStatus:
+    """The state of one queue. Its name is not masked, and is unique only together with `source` and `broker`.
+
+    Attributes:
+        since: Since when tasks have waited without a worker, for `NO_WORKER`. Since when the queue has not been empty,
+            for `FALLING_BEHIND` and `WAITING`. Otherwise None.
+        length: The number of waiting tasks. None if, and only if, the state is `NOT_MEASURED`.
+        problem: The reason for `NOT_MEASURED`.
+        last_length, measured_at: The last successful sample, however old.
+        trend: The last length in each of `TREND_POINTS` parts of the last hour, oldest first. None if there is none.
+        workers: The broker's count of consumers if it has one, and otherwise the live workers that consume the queue.
+    """
+
+    source: str
+    broker: str
+    name: str
+    state: QueueState
+    since: datetime | None
+    length: int | None
+    problem: QueueProblem | None
+    last_length: int | None
+    measured_at: datetime | None
+    trend: list[int | None]
+    workers: int
+
+
+@dataclass(frozen=True, kw_only=True)
+class SourceQueues:
+    """The Celery queues of one source.
+
+    Attributes:
+        queues: Sorted by state, the worst first, and then by length.
+        omitted_count: How many more queues the source has, beyond `queue_coverage.MAX_QUEUES`. They are not measured.
+        has_worker: The source has a live worker. If not, none of its queues is measured.
+        last_seen_at: The source's last heartbeat.
+    """
+
+    source: str
+    queues: list[QueueStatus]
+    omitted_count: int
+    has_worker: bool
+    last_seen_at: datetime | None
+
+    @property
+    def length(self) -> int | None:
+        """The tasks that wait in the measured queues, or None if no queue is measured."""
+        lengths = [queue.length for queue in self.queues if queue.length is not None]
+        return sum(lengths) if lengths else None
+
+    @property
+    def problem(self) -> QueueProblem | None:
+        """The most common reason why the queues are not measured, or None if any of them is measured."""
+        if self.length is not None:
+            return None
+        problems = [queue.problem for queue in self.queues]
+        return max(problems, key=problems.count)
+
+
+def list_sources(sources: Collection[str] | None = None, *, now: datetime | None = None) -> list[SourceQueues]:
+    """Return the sources that have covered queues, sorted by name, in at most six queries. No permission is checked.
+
+    Args:
+        sources: The names of the sources to read, or None for all.
+        now: The time on the database's clock.
+    """
+    names = sorted(name for name, connector in load_all_connectors().items() if has_workers(connector))
+    names = [name for name in names if sources is None or name in sources]
+    if not names:
+        return []
+    now = now or database_now()
+    results = []
+    for source, coverage in load_coverage(names, now).items():
+        queues = [_judge(queue, coverage, now) for queue in coverage.queues]
+        queues.sort(key=lambda queue: (QueueState.values.index(queue.state), -(queue.length or 0), queue.name))
+        if queues:
+            results.append(
+                SourceQueues(
+                    source=source,
+                    queues=queues,
+                    omitted_count=coverage.omitted_count,
+                    has_worker=bool(coverage.live_brokers),
+                    last_seen_at=coverage.last_seen_at,
+                )
+            )
+    return results
+
+
+def _judge(queue: CoveredQueue, coverage: Coverage, now: datetime) -> QueueStatus:
+    row = queue.row
+    problem = _find_problem(row, coverage, now)
+    # The broker also counts workers without capture, and leaves out those that have lost their connection.
+    workers = queue.workers if problem or row.consumers is None else row.consumers
+    if problem:
+        state, since = QueueState.NOT_MEASURED, None
+    elif not workers and (stuck_since := _get_stuck_since(queue, now)):
+        state, since = QueueState.NO_WORKER, stuck_since
+    elif _is_falling_behind(row):
+        state, since = QueueState.FALLING_BEHIND, row.waiting_since
+    else:
+        state, since = QueueState.WAITING if row.length else QueueState.EMPTY, row.waiting_since
+    return QueueStatus(
+        source=row.source,
+        broker=row.broker,
+        name=row.name,
+        state=state,
+        since=since,
+        length=None if problem else row.length,
+        problem=problem,
+        last_length=row.length,
+        measured_at=row.measured_at,
+        trend=_build_trend(row, now),
+        workers=workers,
+    )
+
+
+def _find_problem(row: CeleryQueue, coverage: Coverage, now: datetime) -> QueueProblem | None:
+    if row.broker not in coverage.live_brokers:
+        return QueueProblem.NO_LIVE_WORKER
+    if row.problem:
+        return QueueProblem(row.problem)
+    if row.measured_at and abs(now - row.measured_at) <= MAX_SAMPLE_AGE:
+        return None
+    return QueueProblem.NO_RECENT_SAMPLE if row.broker in coverage.measured_brokers else QueueProblem.OLD_CLIENT
+
+
+def _get_stuck_since(queue: CoveredQueue, now: datetime) -> datetime | None:
+    """Return since when a queue without a consumer has been stuck, or None if that is not yet `NO_WORKER_AFTER`."""
+    row = queue.row
+    if not (row.stuck_since and row.measured_at):
+        return None
+    # A worker that scales to zero may have come and gone between two samples.
+    since = max(row.stuck_since, queue.left_at or row.stuck_since)
+    return since if now - since >= NO_WORKER_AFTER and row.measured_at - since >= NO_WORKER_EVIDENCE else None
+
+
+def _is_falling_behind(row: CeleryQueue) -> bool:
+    """Return True if a queue has had tasks for `BEHIND_AFTER`, and has grown enough in that time."""
+    if not (row.length and row.waiting_since and row.measured_at):
+        return False
+    start = row.measured_at - BEHIND_AFTER
+    if row.waiting_since > start:
+        return False
+    earlier_length: int = next(length for seconds, length in row.history if seconds >= int(start.timestamp()))
+    return row.length >= max(earlier_length + MIN_GROWTH, earlier_length * MIN_GROWTH_FACTOR)
+
+
+def _build_trend(row: CeleryQueue, now: datetime) -> list[int | None]:
+    trend: list[int | None] = [None] * TREND_POINTS
+    for seconds, length in row.history:
+        steps_back = int(max(now.timestamp() - seconds, 0) // (HISTORY / TREND_POINTS).total_seconds())
+        if steps_back < TREND_POINTS:
+            trend[-1 - steps_back] = length
+    return trend
