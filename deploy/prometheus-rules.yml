@@ -18,7 +18,7 @@ groups:
         expr: max(deadletters_oldest_open_letter_age_seconds) > 3 * 86400
         labels: {severity: ticket}
         annotations:
-          summary: A dead letter has been open for more than three days.
+          summary: A dead letter has been open, or held for inspection, for more than three days.
       - alert: DeadlettersNoWorkers
         expr: max(deadletters_workers) == 0
         for: 5m

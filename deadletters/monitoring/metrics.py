@@ -23,7 +23,7 @@ from deadletters.live_queues.queries import perspectives
 from deadletters.live_queues.queries.depth import get_depth
 from deadletters.live_queues.queries.handlers import find_waiting
 from deadletters.live_queues.queries.workers import list_handlers
-from deadletters.models import ConnectorState, DeadLetter, Reception, RecoveryRun, RecoveryStatus, RunState
+from deadletters.models import ConnectorState, DeadLetter, Disposition, Reception, RecoveryRun, RecoveryStatus, RunState
 from deadletters.monitoring.health import Activity, Health
 from deadletters.monitoring.schedules import status as schedules
 from queues.core.sources import INBOX, SHORT_NAMES
@@ -64,10 +64,18 @@ def _collect_letters(now: datetime, connectors: Mapping[str, Connector]) -> Iter
             letters.add_metric([source, status_name], counts[source][status])
     yield letters
 
-    open_letters = DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING)
-    oldest = open_letters.order_by("dead_lettered_at").values_list("dead_lettered_at", flat=True).first()
+    # A hold by the system, such as after a note, still needs attention. A hold by an operator is a decision.
+    system_holds = DeadLetter.objects.filter(recovery_status=RecoveryStatus.HELD, hold_reason__isnull=False).exclude(
+        operator_disposition=Disposition.HOLD_INDEFINITELY
+    )
+    failure_times = [
+        waiting.order_by("dead_lettered_at").values_list("dead_lettered_at", flat=True).first()
+        for waiting in (DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING), system_holds)
+    ]
     yield GaugeMetricFamily(
-        "deadletters_oldest_open_letter_age_seconds", "Age of the oldest open letter.", _get_age(oldest, now)
+        "deadletters_oldest_open_letter_age_seconds",
+        "Age of the oldest letter that is open, or that the system holds for an operator.",
+        max(_get_age(failed_at, now) for failed_at in failure_times),
     )
 
     active_runs = RecoveryRun.objects.filter(state__in=_ACTIVE_RUN_STATES)

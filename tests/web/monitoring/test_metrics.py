@@ -9,7 +9,7 @@ from django.urls import reverse
 from django.utils import timezone
 from prometheus_client.parser import text_string_to_metric_families
 
-from deadletters.models import ConnectorState, RecoveryStatus, RemoteSource
+from deadletters.models import ConnectorState, Disposition, RecoveryStatus, RemoteSource
 from queues import handles, send
 from tests.support.connectors import WEBHOOK_CONFIG
 from tests.support.factories import create_letter
@@ -68,6 +68,21 @@ def test_values_reflect_letters_queues_and_connectors(client):
     assert samples["deadletters_workers",] == 0
     assert samples["deadletters_connector_imports_total", "billing"] == 7
     assert samples["deadletters_connector_failing", "billing"] == 1
+
+
+@pytest.mark.parametrize(
+    ("status", "disposition", "days"),
+    [
+        (RecoveryStatus.HELD, Disposition.NONE, 4),
+        (RecoveryStatus.HELD, Disposition.HOLD_INDEFINITELY, 0),
+        (RecoveryStatus.PERMANENTLY_FAILED, Disposition.NONE, 0),
+    ],
+)
+def test_letter_held_for_inspection_is_old_until_an_operator_decides(client, status, disposition, days):
+    failed_at = timezone.now() - timedelta(days=4, hours=1)
+    create_letter(status=status, hold_reason="inspect", operator_disposition=disposition, dead_lettered_at=failed_at)
+
+    assert scrape(client)["deadletters_oldest_open_letter_age_seconds",] // 86_400 == days
 
 
 def test_only_polling_connectors_have_a_last_import_time(client):
