@@ -12,7 +12,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from deadletters.base.labels import display_name, format_time_unit
-from deadletters.live_queues.queries.depth import COUNT_CAP, Depth
+from deadletters.live_queues.queries.depth import COUNT_CAP
 from deadletters.live_queues.queries.lanes import Lane
 from deadletters.live_queues.queries.messages import MessagePage, QueuedMessage
 from deadletters.live_queues.queries.pauses import LANE_KINDS
@@ -170,24 +170,6 @@ def capped_count(count: int) -> str:
 
 
 @register.filter
-def state_counts(depth: Depth) -> list[tuple[str, Any, str]]:
-    """Return a (state, label, formatted count) tuple for the states that have no column in the table of lanes.
-
-    A state without messages is left out. The counts of the states in `depth.capped` are incomplete, because only part
-    of the queue was scanned. Such a count is formatted as "12+", or as "?" if it is 0.
-    """
-    counts = {**depth.counts, "paused": depth.paused}
-    rows = []
-    for state in ("in_flight", "held", "paused", "stopped"):
-        text = f"{counts[state]:,}"
-        if state in depth.capped:
-            text = f"{text}+" if counts[state] else "?"
-        if text != "0":
-            rows.append((state, state_label(state), text))
-    return rows
-
-
-@register.filter
 def rate(fraction: float) -> str:
     """Format a fraction above 0 as a percentage, such as "14.8%". Only 1 gives "100%"."""
     if fraction == 1:
@@ -199,10 +181,10 @@ def rate(fraction: float) -> str:
 
 @register.filter
 def lane_count(lane: Lane, count: int) -> str:
-    """Format one of a lane's counts. A lower bound is shown as "12+", or as "?" if it is 0."""
+    """Format one of a lane's counts. A lower bound is shown as "12+", or as "Unknown" if it is 0."""
     if count <= lane.count_cap and not lane.is_partial:
         return f"{count:,}"
-    return f"{min(count, lane.count_cap):,}+" if count else "?"
+    return f"{min(count, lane.count_cap):,}+" if count else _("Unknown")
 
 
 @register.filter

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from django.utils.translation import gettext as _
 
@@ -81,6 +81,16 @@ class Row:
         )
 
 
+class Count(NamedTuple):
+    """A number of messages. If `is_capped`, counting stopped early, and there may be more."""
+
+    number: int
+    is_capped: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.number:,}+" if self.is_capped else f"{self.number:,}"
+
+
 @dataclass(frozen=True, kw_only=True)
 class Table:
     """One queue's part of the table.
@@ -98,6 +108,35 @@ class Table:
     pauses: Sequence[SourcePause]
     rows: Sequence[Row]
     idle_rows: Sequence[Row]
+
+    @property
+    def state_counts(self) -> list[tuple[str, Count]]:
+        """The states that have messages but no column, each with its count.
+
+        `depth` examines fewer messages than `lanes`. Where it stops early, the rows are added up, to agree with them.
+        """
+        if not (scanned := self.depth.value):
+            return []
+        numbers = {**scanned.counts, "paused": scanned.paused}
+        states = ("in_flight", "held", "paused", "stopped")
+        counts = {state: Count(numbers[state], is_capped=state in scanned.capped) for state in states}
+        if self.lanes.value and "held" in scanned.capped:
+            counts["held"] = self.add_up("blocked")
+        if self.lanes.value and "paused" in scanned.capped:
+            counts["paused"] = self.add_up("waiting", "retrying", "delayed", "blocked", only_paused=True)
+        return [(state, count) for state, count in counts.items() if count.number]
+
+    def add_up(self, *columns: str, only_paused: bool = False) -> Count:
+        """Return the sum of some counts of `Lane`, as the rows show them."""
+        listed = [row.lane for row in self.rows]
+        is_capped = sum(lane.has_messages for lane in listed) >= lanes.MAX_LANES  # Further lanes may have no row.
+        total = 0
+        for lane in listed:
+            if lane.pause or not only_paused:
+                numbers = [getattr(lane, column) for column in columns]
+                total += sum(min(number, lane.count_cap) for number in numbers)
+                is_capped |= lane.is_partial or max(numbers) > lane.count_cap
+        return Count(total, is_capped)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -157,19 +196,15 @@ def load_summary() -> tuple[Facts, list[Table]]:
     return facts, tables
 
 
-def count_waiting(tables: Sequence[Table]) -> dict[str, Any] | None:
-    """Return the numbers of `waiting` and `retrying` messages in all queues, or None if a queue could not be counted.
-
-    `is_capped` is True if `waiting` is only a lower bound.
-    """
-    depths = [table.depth.value for table in tables if table.depth.value]
+def count_messages(tables: Sequence[Table]) -> dict[str, Count] | None:
+    """Return the numbers of `due` and `retrying` messages in all queues, or None if a queue could not be counted."""
     pages = [table.lanes.value for table in tables if table.lanes.value]
-    if min(len(depths), len(pages)) < len(tables):
+    if len(pages) < len(tables):
         return None
+    due = [table.add_up("waiting") for table in tables]
     return {
-        "waiting": sum(each.counts["waiting"] for each in depths),
-        "is_capped": any("waiting" in each.capped for each in depths),
-        "retrying": sum(page.total or 0 for page in pages),
+        "due": Count(sum(count.number for count in due), is_capped=any(count.is_capped for count in due)),
+        "retrying": Count(sum(page.total or 0 for page in pages)),
     }
 
 

@@ -29,7 +29,7 @@ from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.lists import bind_filter_form
 from deadletters.web.common.params import allow_params
 from deadletters.web.live_queues.forms import PAUSE_SCOPES, PauseForm, RetryDestinationForm, UnblockForm
-from deadletters.web.live_queues.summary import count_waiting, load_summary
+from deadletters.web.live_queues.summary import count_messages, load_summary
 from queues.core.sources import SOURCES
 from queues.models import Destination, SourcePause
 from queues.store.controls import database_now
@@ -108,7 +108,7 @@ def _render_overview(
     context = {
         "facts": facts,
         "tables": tables,
-        "counts": count_waiting(tables),
+        "counts": count_messages(tables),
         "missing": missing,
         "can_retire": any(allowed.covers(subscriptions.get_affected_sources(row.key)) for row in missing),
         "form": form,

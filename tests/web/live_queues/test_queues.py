@@ -6,7 +6,7 @@ from uuid import UUID, uuid4
 import pytest
 from django.urls import reverse
 
-from deadletters.live_queues.queries import depth, pauses, streams
+from deadletters.live_queues.queries import depth, lanes, pauses, streams
 from deadletters.models import OperatorAction
 from queues import send
 from queues.models import Destination, InboxMessage, SourcePause, Stream
@@ -68,20 +68,50 @@ def test_each_count_links_to_that_many_messages(page):
     assert counts == [page.get(link["href"]).context["page"].total for link in links]
     assert [link["href"].partition("=")[2] for link in links] == ["in_flight", "held", "paused", "stopped"]
     assert get_text(response, "#queue-inbox .queue-total") == "12 messages"
-    assert [get_text(count).split()[0] for count in select(response, "#queue-counts b")] == ["3", "1"]
+    assert [get_text(count).split()[0] for count in select(response, "#queue-counts b")] == ["6", "1"]
+    assert sum(int(get_text(cell) or 0) for cell in select(response, "#queue-inbox [data-label='Due now']")) == 6
 
 
-def test_partial_counts_are_marked_and_the_total_stays_exact(page, monkeypatch):
+def get_state_counts(response):
+    return {link["href"].partition("=")[2]: get_text(link, "b") for link in select(response, ".queue-state")}
+
+
+def test_counts_of_a_long_queue_agree_with_its_rows(page, monkeypatch):
     monkeypatch.setattr(depth, "SCAN_LIMIT", 2)
     for _ in range(4):
         create_message(scheduled_for=from_now(hours=-1))
 
     response = page.get("/queues/")
 
-    assert get_text(response, "#queue-counts b") == "2+ messages"
-    assert get_text(response, "#queue-inbox [href$=paused] b") == "?"
-    assert not select(response, "#queue-inbox [href$=stopped]")
+    assert get_text(response, "#queue-counts b") == "4 messages"
+    assert get_state_counts(response) == {}
     assert get_text(response, "#queue-inbox .queue-total") == "4 messages"
+
+
+def test_paused_and_blocked_messages_are_counted_beyond_the_scan(page, monkeypatch):
+    monkeypatch.setattr(depth, "SCAN_LIMIT", 2)
+    stream_id = block_stream().stream_id
+    create_pause("a.Paused")
+    for _ in range(3):
+        create_message(scheduled_for=from_now(hours=-3), stream_id=stream_id)
+        create_message(scheduled_for=from_now(hours=-2), message_type="a.Paused")
+    create_message(scheduled_for=from_now(hours=-1))
+
+    response = page.get("/queues/")
+
+    assert get_text(response, "#queue-counts b") == "4 messages"
+    assert get_state_counts(response) == {"held": "3", "paused": "3"}
+
+
+@pytest.mark.parametrize(("limits", "text"), [({"MAX_EXACT_DEPTH": 2, "COUNT_CAP": 2}, "3+"), ({"MAX_LANES": 1}, "4+")])
+def test_sum_of_incomplete_rows_is_a_lower_bound(page, monkeypatch, limits, text):
+    for name, limit in limits.items():
+        monkeypatch.setattr(lanes, name, limit)
+    create_worker(metadata={"types": ["a", "b"]})
+    for name in "aaaab":
+        create_message(scheduled_for=from_now(hours=-1), message_type=name)
+
+    assert get_text(page.get("/queues/"), "#queue-counts b") == f"{text} messages"
 
 
 def test_summary_warns_until_a_worker_handles_the_due_messages(page):
@@ -298,6 +328,15 @@ def test_celery_worker_is_listed_and_counted_once_with_the_activity_of_its_pool(
     assert all(text in get_text(alive) for text in ("celery@a", "shop.PlaceOrder"))
     assert get_text(stopped, "[data-status]") == "Stopped"
     assert b"\ndeadletters_workers 1.0" in page.get("/metrics").content
+
+
+@pytest.mark.parametrize(
+    ("report", "text"), [({"consumed_queues": ["celery", "inbox"]}, "celery, inbox"), ({}, "inbox")]
+)
+def test_worker_lists_every_queue_that_it_has_reported(page, report, text):
+    create_worker(metadata={"celery_queues": ["inbox"], **report})
+
+    assert get_text(page.get("/queues/workers/"), ".worker-queues") == text
 
 
 def test_build_links_to_its_build_retries(page):
