@@ -275,3 +275,16 @@ def test_many_messages_that_reach_max_delays_do_not_page(timeline, traffic):
 
     assert DeadLetter.objects.filter(message_type=PARCEL).count() == 3
     assert timeline.list_opened_pages() == []
+
+
+@pytest.mark.parametrize("max_attempts", [1, 10], ids=["letters", "retrying"])
+def test_notification_adds_up_the_messages_of_all_blocked_streams(timeline, traffic, max_attempts):
+    traffic.register(PARCEL, after_death="hold")
+    traffic.errors[PARCEL] = BUG
+    for stream, waiting in enumerate((4, 4, 3, 0)):
+        for _ in range(1 + waiting):
+            traffic.send(PARCEL, stream=f"parcel-{stream}", max_attempts=max_attempts)
+
+    run(traffic, 20, step=2)
+
+    assert "3 blocked streams: 11." in list_chat(timeline)[0].body

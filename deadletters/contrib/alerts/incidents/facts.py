@@ -5,7 +5,7 @@
 """
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
@@ -56,8 +56,8 @@ class Cohort:
         has_own_backoff: Their handler sets its retry delays with `backoff`, and so expects their failure. Always False
             for a rule that pages for every message.
         needs_attention: Automation will not finish the messages, or they are queued and have an unexpected error.
-        blocked_messages: The largest number of messages that wait behind one of these messages in its stream. Counting
-            stops at `rules.EMERGENCY_SIZE`.
+        blocked_by_stream: The number of messages that wait behind these messages, by "<queue>/<stream ID>". Each count
+            stops at `rules.EMERGENCY_SIZE`. A stream in which nothing waits is left out.
         blocks_perspective: One of the messages blocks every event of a sequential perspective.
         outcome: Set only for finished letters.
         sample_id: The ID of the newest letter or queued message.
@@ -76,7 +76,7 @@ class Cohort:
     has_automatic_retries: bool = False
     has_own_backoff: bool = False
     needs_attention: bool = False
-    blocked_messages: int = 0
+    blocked_by_stream: Mapping[str, int] = field(default_factory=dict)
     blocks_perspective: bool = False
 
     # The remaining fields mostly supply the text of notifications.
@@ -93,6 +93,11 @@ class Cohort:
     def is_open(self) -> bool:
         """True if the messages are unfinished, and no operator has held or muted them."""
         return self.state not in (State.FINISHED, State.HELD) and not self.is_muted
+
+    @property
+    def blocked_messages(self) -> int:
+        """The largest number of messages that wait behind one of these messages."""
+        return max(self.blocked_by_stream.values(), default=0)
 
     @property
     def blocks_while_held(self) -> bool:

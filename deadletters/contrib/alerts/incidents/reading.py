@@ -95,7 +95,7 @@ def _build_cohorts(incident: Incident, rows: Sequence[Row], categorizer: Categor
             is_letter=row.is_letter,
             is_muted=group is not None and group.is_muted,
             has_own_backoff=row.has_own_backoff and not categorizer.rule.pages_for_every_message,
-            blocked_messages=row.blocked_messages,
+            blocked_by_stream=dict(zip(row.blocked_streams, row.blocked_counts, strict=True)),
             blocks_perspective=row.blocks_perspective,
             sample_id=row.sample_ids[0],
             group_id=group.group_id if group else None,

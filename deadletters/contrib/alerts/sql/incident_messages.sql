@@ -25,6 +25,7 @@ END $$;
 --
 -- Cohort in alerts/incidents/facts.py describes most of the columns. The others are:
 --     is_unreachable: the circuit breaker of the message's outbox destination has recorded failures.
+--     blocked_streams, blocked_counts: the keys and values of Cohort.blocked_by_stream, by rising count. A key can repeat.
 --     sample_ids: the ids of the newest and the oldest letter or queued message.
 --     finished_row_ids: the rows whose messages have finished.
 --     last_row_id: the last row that was read for the cohort.
@@ -44,8 +45,8 @@ CREATE FUNCTION deadletters_read_incident_{{work}}(
     state text, is_letter boolean, is_unreachable boolean, recovery_status integer, is_duplicate boolean, fingerprint text,
     source_table text, message_type text, cause text, failure_reason integer, source_reason text, error_class text, error_code text,
     size bigint, failure_times timestamptz[], failing_since timestamptz, retry_at timestamptz, delay_cap integer,
-    blocked_messages bigint, blocks_perspective boolean, builds text[], sample_ids uuid[], finished_row_ids bigint[],
-    last_row_id bigint, has_own_backoff boolean
+    blocked_streams text[], blocked_counts bigint[], blocks_perspective boolean, builds text[], sample_ids uuid[],
+    finished_row_ids bigint[], last_row_id bigint, has_own_backoff boolean
 ) LANGUAGE plpgsql STABLE{{by_key}} SET enable_bitmapscan = off AS $$
 #variable_conflict use_column
 BEGIN
@@ -65,7 +66,8 @@ BEGIN
            min(greatest(began.at, letter.decided_at)),
            min(queued.retry_at),
            max(letter.delay_cap),
-           coalesce(max(coalesce(queued.blocked_messages, block.blocked_messages)), 0),
+           coalesce(array_agg(behind.stream ORDER BY behind.size, n.id) FILTER (WHERE behind.size > 0), '{}'),
+           coalesce(array_agg(behind.size ORDER BY behind.size, n.id) FILTER (WHERE behind.size > 0), '{}'),
            -- blocks_perspective: a perspective that handles all events in order queues them in this one stream.
            bool_or(coalesce(queued.stream_id, block.stream_id) = {{all_streams}}) IS TRUE,
            -- builds
@@ -93,7 +95,7 @@ BEGIN
                             -- By its next attempt, the message will have been failing for p_report_after.
                             AND w.scheduled_for >= w.failing_since + p_report_after THEN 'failing'
                        ELSE 'awaiting_retry' END AS state,
-                  c.failures > 0 AS is_unreachable, w.failing_since, w.failure_reason, w.stream_id,
+                  c.failures > 0 AS is_unreachable, w.failing_since, w.failure_reason, {{queue}} AS queue, w.stream_id,
                   w.backoff_since IS NOT NULL AS has_own_backoff,
                   split_part(substr(w.error, 1, 200), ':', 1) AS error_class,
                   greatest(w.scheduled_for, c.retry_at) AS retry_at,
@@ -127,8 +129,11 @@ BEGIN
             LIMIT 1) letter ON true
       LEFT JOIN LATERAL (
            -- block: the stream that the letter blocks, if any.
-           SELECT b.stream_id, deadletters_count_blocked_{{work}}(b.queue, b.stream_id, b.position, p_now, p_emergency_size) AS blocked_messages
+           SELECT b.queue, b.stream_id, deadletters_count_blocked_{{work}}(b.queue, b.stream_id, b.position, p_now, p_emergency_size) AS blocked_messages
              FROM queues_stream_blocks b WHERE letter.stream_id IS NOT NULL AND b.dead_letter_id = letter.id LIMIT 1) block ON true
+     -- behind: the messages that wait behind this one in its stream.
+     CROSS JOIN LATERAL (SELECT coalesce(queued.queue || '/' || queued.stream_id, block.queue || '/' || block.stream_id),
+                                coalesce(queued.blocked_messages, block.blocked_messages)) AS behind(stream, size)
      -- began.at: when the message began to fail.
      CROSS JOIN LATERAL (SELECT coalesce(queued.failing_since, n.first_failed_at)) AS began(at)
      -- The last three expressions are not returned. They affect why a letter waits, and the caller works out that
