@@ -18,6 +18,7 @@ from queues.models import Perspective, ServiceInstance, SourcePause, Stage
 from queues.perspectives.missing import KnownHandlers, MissingSubscription
 
 COUNT_CAP = 10_000
+STREAM_CAP = 1_000
 PROGRESS_CAP = 1_000_000
 
 # Returns one row for each perspective, with these columns:
@@ -26,6 +27,7 @@ PROGRESS_CAP = 1_000_000
 # - has_retries: An event has failed, and waits for its next attempt. `cycle > 0` is always true, and makes
 #   PostgreSQL use a partial index.
 # - blocked_streams: The number of streams that a dead letter blocks (`held_by`).
+# - waiting_streams: The number of those streams in which later events wait.
 # - catch_up_events: The number of events that remain in a catch-up, which queues them at negative positions. The
 #   count is skipped if no catch-up is in progress: the stage is 'running', and `catch_up_total` is NULL.
 _COUNTS_SQL = """
@@ -36,6 +38,8 @@ SELECT p.key, queued.lag, queued.oldest_queued_at, queued.has_stopped,
        (SELECT count(*) FROM (
                SELECT FROM wh_streams s WHERE s.queue = 'wh_perspective_events:' || p.key AND s.held_by IS NOT NULL
                 LIMIT %(cap)s + 1) s) AS blocked_streams,
+       (SELECT count(*) FROM queues_count_blocked_wh_perspective_events(
+               'wh_perspective_events:' || p.key, %(stream_cap)s + 1, 1)) AS waiting_streams,
        (SELECT count(*) FROM (
                SELECT FROM wh_perspective_events w
                 WHERE w.perspective_name = p.key AND w.processed_at IS NULL AND w.position < 0
@@ -64,7 +68,7 @@ class State(StrEnum):
     EVENT_STOPPED = "event_stopped"
     """An operator has stopped one of its events."""
     BLOCKED = "blocked"
-    """A dead letter blocks the later events of a stream."""
+    """Events wait behind a dead letter of their stream."""
     PAUSED = "paused"
     NO_WORKER = "no_worker"
     """The perspective has work to do, but no live worker has its projection."""
@@ -75,7 +79,7 @@ class State(StrEnum):
     REBUILDING = "rebuilding"
     CATCHING_UP = "catching_up"
     DEAD_LETTERS = "dead_letters"
-    """Some events are dead letters that still wait for a recovery. The perspective has continued without them."""
+    """Some events are dead letters that still wait for a recovery. No later event waits for them."""
     APPLYING = "applying"
     """Events are queued, and none of the states above applies."""
     INCOMPLETE = "incomplete"
@@ -113,6 +117,7 @@ class Status:
         oldest_queued_at: When the oldest of the counted events was queued.
         blocked_streams: The number of streams that a dead letter blocks, up to COUNT_CAP + 1. A sequential perspective
             queues all events in a single stream.
+        waiting_streams: The number of blocked streams in which events wait, up to STREAM_CAP + 1.
         given_up: The number of events whose letters were given up, up to COUNT_CAP + 1.
         progress: The progress of the current catch-up or rebuild, or None if there is none.
         missing_types: The subscribed event types that the running code lacks.
@@ -123,6 +128,7 @@ class Status:
     lag: int
     oldest_queued_at: datetime | None
     blocked_streams: int
+    waiting_streams: int
     given_up: int
     progress: Progress | None
     missing_types: Sequence[str]
@@ -164,7 +170,8 @@ def get_statuses(*, now: datetime, missing: Sequence[MissingSubscription]) -> li
     perspectives = sorted(stored, key=lambda perspective: perspective.name)
     if not perspectives:
         return []
-    counts = {row.key: row for row in fetch_all(_COUNTS_SQL, {"cap": COUNT_CAP, "progress_cap": PROGRESS_CAP})}
+    caps = {"cap": COUNT_CAP, "stream_cap": STREAM_CAP, "progress_cap": PROGRESS_CAP}
+    counts = {row.key: row for row in fetch_all(_COUNTS_SQL, caps)}
     # Read the letters after the queues. An event that is dead-lettered in between is then seen twice, not missed.
     store = dead_letter_store()
     with_letters = store.find_perspectives_with_letters() if store else set()
@@ -187,6 +194,7 @@ def get_statuses(*, now: datetime, missing: Sequence[MissingSubscription]) -> li
                 lag=row.lag,
                 oldest_queued_at=row.oldest_queued_at,
                 blocked_streams=row.blocked_streams,
+                waiting_streams=row.waiting_streams,
                 given_up=given_up.get(perspective.key, 0),
                 progress=_get_progress(perspective, row),
                 missing_types=missing_types,
@@ -208,7 +216,7 @@ def _get_states(perspective: Perspective, counts: Row, missing_types: list[str],
         State.MISSING_TYPE: missing_types,
         State.NEEDS_REBUILD: perspective.rebuild_reason,
         State.EVENT_STOPPED: counts.has_stopped,
-        State.BLOCKED: counts.blocked_streams,
+        State.BLOCKED: counts.waiting_streams,
         State.PAUSED: shared.paused & {key, ""},
         State.NO_WORKER: (counts.lag or is_catching_up) and not shared.workers.get_event_types(perspective.names),
         State.RETRYING: counts.has_retries,
@@ -216,7 +224,7 @@ def _get_states(perspective: Perspective, counts: Row, missing_types: list[str],
         # `reset_build` is set during a rebuild, which is how a rebuild differs from an ordinary catch-up.
         State.REBUILDING: is_catching_up and perspective.reset_build,
         State.CATCHING_UP: is_catching_up and not perspective.reset_build,
-        State.DEAD_LETTERS: key in shared.with_letters and not counts.blocked_streams,
+        State.DEAD_LETTERS: key in shared.with_letters and not counts.waiting_streams,
     }
     # INCOMPLETE is added last, so that it does not rule out APPLYING.
     conditions[State.APPLYING] = counts.lag and not any(conditions.values())

@@ -57,3 +57,29 @@ BEGIN
                  ORDER BY w.position LIMIT 100) head
              WHERE head.scheduled_for > p_now);
 END $$;
+
+-- Returns the streams of one queue in which messages wait behind a dead letter, with the number of those messages.
+-- A blocked stream in which nothing waits is left out. Takes no locks.
+--
+-- p_max_streams: the most streams to return. Those with the lowest ids are chosen, so that two calls agree.
+-- p_max_messages: the count of a stream stops here.
+CREATE FUNCTION queues_count_blocked_{{work}}(p_queue text, p_max_streams integer, p_max_messages integer)
+RETURNS TABLE (stream_id uuid, waiting bigint)
+LANGUAGE plpgsql STABLE STRICT{{planned}} AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY
+    SELECT s.stream_id, behind.waiting
+      -- Most blocked streams are empty, and the join drops them without a function call. OFFSET 0 keeps it first.
+      FROM (SELECT s.stream_id, queues_blocked_after_{{work}}(p_queue, s.stream_id) AS blocked_after FROM wh_streams s
+             WHERE s.queue = p_queue AND s.held_by IS NOT NULL
+               AND EXISTS (SELECT FROM {{work}} w WHERE w.stream_id = s.stream_id AND w.processed_at IS NULL{{in_queue}})
+             ORDER BY s.stream_id OFFSET 0) s
+     CROSS JOIN LATERAL (
+           SELECT count(*) AS waiting FROM (
+               SELECT FROM {{work}} w
+                WHERE w.stream_id = s.stream_id AND w.position > s.blocked_after AND w.processed_at IS NULL{{in_queue}}
+                ORDER BY w.position LIMIT p_max_messages) later) behind
+     WHERE behind.waiting > 0
+     LIMIT p_max_streams;
+END $$;

@@ -68,18 +68,19 @@ class NumberedCursor:
 
 @dataclass(frozen=True, kw_only=True)
 class StreamCursor:
-    """Position in a list of streams, ordered by queue name, then stream ID."""
+    """Position in a list of streams, ordered by the number of waiting messages, then queue name, then stream ID."""
 
+    waiting: int
     queue: str
     id: UUID
 
     def __str__(self) -> str:
-        return f"{self.id.hex}_{self.queue}"
+        return f"{self.waiting}_{self.id.hex}_{self.queue}"
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        with _split_cursor(text) as (stream_id, queue):
-            return cls(queue=queue, id=UUID(stream_id))
+        with _split_cursor(text) as (waiting, key), _split_cursor(key) as (stream_id, queue):
+            return cls(waiting=_parse_integer(waiting, minimum=0), queue=queue, id=UUID(stream_id))
 
 
 @dataclass(frozen=True, kw_only=True)

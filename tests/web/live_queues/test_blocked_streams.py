@@ -8,7 +8,7 @@ import pytest
 from deadletters.letters import services as letter_services
 from deadletters.lifecycle.rules import HELD
 from deadletters.live_queues import services
-from deadletters.live_queues.queries import effects
+from deadletters.live_queues.queries import effects, streams
 from deadletters.models import DeadLetter
 from queues import append_event, handles, projects, publish, send
 from queues.db import fetch_value
@@ -248,3 +248,53 @@ def test_blocked_messages_that_fill_the_scan_do_not_pass_for_an_exact_count(page
 
     assert "2+" in get_text(response, "[data-blocked]")
     assert get_text(response, "tr:has([data-blocked]) [data-label='Due now']") == "?"
+
+
+def test_streams_with_the_most_waiting_come_first_on_every_page(page, charge, remove):
+    sizes = {f"order-{number}": number % 4 for number in range(27)}
+    for name, size in sizes.items():
+        remove(charge(name))
+        for _ in range(size):
+            charge(name)
+
+    first = page.get("/queues/streams/?size=25")
+    second = page.get(get_links(first, "a[rel=next]")[0])
+
+    names = [get_text(title) for response in (first, second) for title in select(response, "tbody .cell-title")]
+    assert sorted(names) == sorted(sizes)
+    assert [sizes[name] for name in names] == sorted(sizes.values(), reverse=True)
+
+
+def test_only_messages_behind_a_letter_are_counted(charge, remove):
+    _before, dead, *_behind = [charge("a") for _ in range(4)]
+    remove(dead)
+    _before, dead = charge("nothing behind"), charge("nothing behind")
+    remove(dead)
+    remove(charge("empty")), charge("free")
+
+    assert streams.count_blocked_messages() == streams.count_blocked_messages("wh_inbox") == (2, 1, False)
+    assert streams.count_blocked_messages("wh_outbox") == (0, 0, False)
+
+
+@pytest.mark.parametrize(("limit", "expected"), [("COUNT_CAP", (3, 3, True)), ("MAX_COUNTED_STREAMS", (4, 2, True))])
+def test_count_that_reaches_a_limit_is_a_lower_bound(charge, remove, monkeypatch, limit, expected):
+    monkeypatch.setattr(streams, limit, 1)
+    for name in "abc":
+        remove(charge(name)), charge(name), charge(name)
+
+    assert streams.count_blocked_messages() == expected
+
+
+@pytest.mark.parametrize("independent_streams", [True, False])
+def test_perspective_is_blocked_only_while_events_wait(page, handlers, operator, independent_streams):
+    projects("totals", "shop.Placed", independent_streams=independent_streams)(lambda _message: None)
+    subscribe()
+    append_event("basket", "shop.Placed", {})
+    event_id = PerspectiveEvent.objects.get().pk
+    services.dead_letter(source="wh_perspective_events", message_id=event_id, user=operator, reason="no")
+    assert select(page.get("/queues/"), "[data-state]")[0]["data-state"] == "dead_letters"
+
+    append_event("basket", "shop.Placed", {})
+
+    assert select(page.get("/queues/"), "[data-state]")[0]["data-state"] == "blocked"
+    assert streams.count_blocked_messages("wh_perspective_events") == (1, 1, False)
