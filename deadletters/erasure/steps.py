@@ -78,6 +78,7 @@ FREE_TEXT = {
     "admin.LogEntry": ["object_repr"],
     "deadletters.RecoveryItem": ["reason_params"],
     "deadletters.RecoveryPolicy": ["name"],
+    "deadletters.Schedule": ["failure_error"],
     "deadletters.SourceWorker": ["warnings"],
     "queues.Destination": ["last_error"],
     "queues.DueWork": ["error"],

@@ -9,10 +9,12 @@ from uuid import UUID
 
 from django.contrib.postgres.fields import ArrayField
 from django.contrib.postgres.functions import RandomUUID
+from django.contrib.postgres.indexes import GinIndex, OpClass
 from django.db import models
 from django.db.models import F, Q
 from django.db.models.fields.json import KT
 from django.db.models.functions import Collate, Left, Now
+from django.db.models.lookups import IsNull
 from django.urls import reverse
 from django.utils.functional import cached_property
 from django.utils.translation import gettext, gettext_lazy
@@ -158,6 +160,10 @@ The key starts with the message type, so that the index `wh_dead_letters_waits` 
 
 PERIODIC_SQL = """(l.origin @> '{"is_periodic": true}' OR l.metadata ? 'is_periodic')"""
 """The SQL condition that Celery beat has sent the task or the message of the letter `l`."""
+
+SCHEDULED_RUNS_SQL = "coalesce(origin -> 'schedules', metadata -> 'schedules')"
+"""The SQL for the runs of beat entries to which a letter belongs: a JSON array of `scheduled_runs.Run`, or NULL."""
+SCHEDULED_RUNS = models.Func(template=SCHEDULED_RUNS_SQL, output_field=models.JSONField())
 
 QUEUE_POSITION_SQL = "coalesce(source_row -> 'position', '0')"
 """The SQL for the position that a letter's message had in its queue, which orders the letters of a stream.
@@ -534,6 +540,13 @@ class DeadLetter(NamedRow):
                 condition=HAS_OUTDATED_FINGERPRINT,
             ),
             models.Index(name="wh_dead_letters_unparsed", fields=["-dead_lettered_at"], condition=HAS_UNPARSED_ERROR),
+            # For the letters of a beat entry. Other letters are not indexed.
+            GinIndex(
+                OpClass(SCHEDULED_RUNS, "jsonb_path_ops"),
+                name="wh_dead_letters_by_schedule",
+                condition=Q(IsNull(SCHEDULED_RUNS, False)),
+                fastupdate=False,
+            ),
         ]
 
     def get_absolute_url(self) -> str:

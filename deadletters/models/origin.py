@@ -36,6 +36,7 @@ class Origin(TypedDict, total=False):
         is_rejected: The consumer has both reported the failure and rejected the message. The broker may therefore
             report the same failure a second time.
         is_periodic: Celery beat sent the task.
+        schedules: The run of a beat entry to which the task belongs, as a list of one `scheduled_runs.Run`.
         linked_tasks: The name and the queue (or "") of each other task that this Celery task can start, such as a
             callback. JSON returns each pair as a list.
         is_unchecked: The import could not read the Celery task's arguments, for example because the body is a pickle.
@@ -66,5 +67,6 @@ class Origin(TypedDict, total=False):
 
     # Celery tasks.
     is_periodic: bool
+    schedules: list[dict[str, str]]
     linked_tasks: list[tuple[str, str]]
     is_unchecked: bool

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 from uuid import UUID
 
+from deadletters.common.scheduled_runs import CAPABILITY
 from queues.conf import conf
 from queues.db import execute, fetch_value
 
@@ -42,7 +43,7 @@ def save_heartbeat(instance_id: UUID, metadata: Mapping[str, Any], running: Runn
     if running:
         message = json.dumps({"id": str(running.message_id), "type": running.message_type, "attempt": running.attempt})
         seconds = running.seconds
-    metadata = {**metadata, "generation": conf().generation, "is_stopped": False}
+    metadata = {**metadata, "generation": conf().generation, "is_stopped": False, CAPABILITY: True}
     process = [instance_id, conf().service, socket.gethostname()[:200], os.getpid()]
     execute(_SAVE_HEARTBEAT, [*process, json.dumps(metadata), message, seconds])
 

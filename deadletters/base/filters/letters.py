@@ -184,6 +184,14 @@ class LetterFilter(TimeRangeFilter):
         )
     )
     generation: str = term(TextField(label=_("Build"), help_text=_("Build on which the task failed")))
+    schedule: str = term(
+        PatternField(
+            r"[0-9]{1,18}",
+            label=_("Schedule"),
+            help_text=_("ID of the beat entry that sent the task"),
+            error_messages={"invalid": _("Enter the number of a schedule.")},
+        )
+    )
     logged_warning_in: str = term(
         IdField(label=_("Logged a warning in run"), help_text=_("Run whose recovery logged a warning"))
     )

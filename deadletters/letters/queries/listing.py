@@ -53,8 +53,9 @@ from deadletters.models import (
     RecoveryItem,
     RecoveryStatus,
     RecoveryToken,
+    Schedule,
 )
-from deadletters.models.letters import EARLIEST_TIME, OWN_STREAM_ID, OWNER_PREFIX, TYPE_PREFIX
+from deadletters.models.letters import EARLIEST_TIME, OWN_STREAM_ID, OWNER_PREFIX, SCHEDULED_RUNS, TYPE_PREFIX
 from deadletters.subjects.queries import select_links
 from queues.core.sources import ALL_STREAMS
 from queues.models import Perspective
@@ -403,6 +404,17 @@ def _match_streams(stream_ids: Sequence[UUID]) -> Q:
     return Q(stream_id__in=stream_ids) | Q(pk__in=letter_ids)
 
 
+def _match_schedule(schedule_id: str) -> Q:
+    """Return a condition for the letters of a beat entry, or for all letters if `schedule_id` is empty."""
+    if not schedule_id:
+        return Q()
+    schedule = Schedule.objects.filter(pk=schedule_id).first()
+    if schedule is None:
+        return Q(pk__isnull=True)
+    is_of_entry = Q(*(Q(runs__contains=pattern) for pattern in schedule.list_patterns()), _connector=Q.OR)
+    return Q(text_search.is_among(DeadLetter.objects.alias(runs=SCHEDULED_RUNS).filter(is_of_entry).values("pk")))
+
+
 def _match_logged_warning(run_id: UUID | None) -> Q:
     """Return a condition for the letters whose consumer logged a warning when the given run recovered them.
 
@@ -441,7 +453,9 @@ def _apply_indexed_filters(
         "dead_lettered_at__lt": until,
     }
     letters: QuerySet[DeadLetter] = DeadLetter.objects.filter(
-        _match_streams(filters.stream_ids), _match_logged_warning(filters.logged_warning_run_id)
+        _match_streams(filters.stream_ids),
+        _match_logged_warning(filters.logged_warning_run_id),
+        _match_schedule(filters.schedule),
     )
     letters = letters.filter(**{lookup: value for lookup, value in lookups.items() if value is not None})
     if not (filters.status or include_recovered):

@@ -64,7 +64,13 @@ from deadletters.common.failures.reasons import EXPIRY_REASONS, LOST_WORKER_REAS
 from deadletters.lifecycle import rules
 from deadletters.models import DeadLetter, Decision, Disposition, HoldReason, RecoveryStatus
 from deadletters.models.activity import ERASED
-from deadletters.models.letters import QUEUE_POSITION_SQL, RETIRED_VERSIONS, WAIT_KEY_SQL, LetterFacts
+from deadletters.models.letters import (
+    QUEUE_POSITION_SQL,
+    RETIRED_VERSIONS,
+    SCHEDULED_RUNS_SQL,
+    WAIT_KEY_SQL,
+    LetterFacts,
+)
 from deadletters.models.sources import WORKER_TIMEOUT
 from deadletters.models.subjects import RULE_POSITION
 from queues.core.dead_letters import REMOTE_PREFIX
@@ -92,6 +98,7 @@ FILES = [
     "rules/stream_order.sql",
     "rules/decide.sql",
     "arrival/subjects.sql",
+    "arrival/schedules.sql",
     "arrival/move.sql",
     "arrival/move_calls.sql",
     "arrival/hooks.sql",
@@ -175,6 +182,7 @@ CONSTANTS = {
     "decision_kinds": f"{_render_values([json.dumps({each: each.kind for each in Decision})])}::jsonb",
     "item_transitions": f"ARRAY[{_render_values(_ITEM_TRANSITIONS)}]",
     "queue_position": QUEUE_POSITION_SQL,
+    "scheduled_runs": SCHEDULED_RUNS_SQL,
 }
 
 _WORK_COLUMNS = [

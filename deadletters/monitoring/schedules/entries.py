@@ -9,9 +9,10 @@ Entries come from two places:
 
 import json
 import threading
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from copy import copy
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta, tzinfo
 from functools import partial
 from typing import NamedTuple
@@ -26,16 +27,19 @@ from django.db.models import Model, Q, QuerySet
 from django.db.models.functions import Now
 
 from deadletters.client.messaging.routes import list_routes
+from deadletters.common.scheduled_runs import CAPABILITY, ROWS_APP, clean_name, get_app_name
 from deadletters.connectors.celery.connector import OWN_TASKS, CeleryConnector
 from deadletters.connectors.celery.task_counts import get_task_name
 from deadletters.connectors.celery.task_queues import load_routes
 from deadletters.connectors.registry import get_connectors
-from deadletters.models import Schedule, TaskCount
+from deadletters.models import Schedule, SourceWorker, TaskCount
+from deadletters.monitoring.schedules import calls
 from deadletters.monitoring.schedules.timing import Timing, parse_crontab
 from queues.core.sources import INBOX
 from queues.db import execute
 from queues.logs import get_logger
 from queues.maintenance import job_runner
+from queues.models import DueWork, ServiceInstance
 from queues.setup import readiness
 from queues.store.controls import database_now
 from queues.tasks import send
@@ -48,9 +52,17 @@ MAX_ENTRIES = 2_000
 """How many rows of django-celery-beat are read, starting with the enabled ones."""
 REPORT_RETRY_SECONDS = 10
 REPORT_ATTEMPTS = 360
+ABANDONED_AFTER = timedelta(days=7)
+"""A beat's report deletes the entries of other apps that have been silent for this long, such as a renamed app."""
+BEAT_MARKER = "schedules reported"
+"""The name of a `DueWork` row that is not a job. It exists once a beat that names its entries has started."""
 
-_DEFINITION = ("task", "message_type", "timing", "is_enabled")
-"""The fields of a `Schedule` whose change makes it count from now."""
+_JOB = ("task", "message_type")
+"""The fields of a `Schedule` whose change discards the facts about its runs."""
+_TIMES = ("timing", "is_enabled")
+"""The fields whose change makes it count from now."""
+_DETAILS = ("queue", "is_reported", "reported_at", "digest")
+_WATCH = ("source", "has_current_beat", "has_current_workers")
 
 
 @dataclass(frozen=True)
@@ -71,26 +83,17 @@ def has_entries() -> bool:
 
 def list_entries(now: datetime) -> list[Entry]:
     """Return the entries, in two queries. A row's changes that `update` has not stored yet count from `now`."""
-    stored = Schedule.objects.in_bulk(field_name="name")
-    reported = {name: Entry(each, Timing(**each.timing)) for name, each in stored.items() if each.is_reported}
-    rows = [entry for entry in _read_rows(now) if entry.schedule.name not in reported]
-    for entry in rows:
-        _continue(entry.schedule, stored.get(entry.schedule.name))
-    return [*reported.values(), *rows]
+    stored = _load()
+    reported = [Entry(each, Timing(**each.timing)) for each in stored.values() if each.is_reported]
+    return [*reported, *_list_rows([entry.schedule for entry in reported], stored, now)]
 
 
 @transaction.atomic
 def update() -> None:
-    """Store the changes of django-celery-beat's rows, and start to watch the tasks that a worker has registered."""
+    """Store the changes of django-celery-beat's rows, and start to watch the entries whose runs can be recorded."""
     _lock()
-    now = database_now()
-    current = [entry.schedule for entry in list_entries(now)]
-    if unwatched := [each for each in current if not each.source]:
-        sources = _find_sources({get_task_name(each.task) for each in unwatched})
-        for each in unwatched:
-            if source := sources.get(get_task_name(each.task)):
-                each.source, each.counts_from = source, now  # Earlier successes may not have been recorded.
-    _replace(current)
+    stored = _load()
+    _replace([copy(each) for each in stored.values() if each.is_reported], stored, database_now())
 
 
 def report_in_background(app: Celery, *, uses_rows: bool) -> None:
@@ -112,72 +115,138 @@ def _report_when_ready(app: Celery, *, uses_rows: bool) -> None:
 
 
 @transaction.atomic
-def report(app: Celery, *, uses_rows: bool = False) -> None:
-    """Replace the reported entries with the app's `beat_schedule`, or with none if beat `uses_rows`."""
+def report(app: Celery, *, uses_rows: bool = False, disabled: Collection[str] = ()) -> None:
+    """Replace the app's reported entries with its `beat_schedule`, or with none if beat `uses_rows`.
+
+    `disabled` has the keys of the items that the scheduler has disabled in a store of its own.
+    """
     _lock()
     now = database_now()
-    stored = Schedule.objects.in_bulk(field_name="name")
+    DueWork.objects.bulk_create([DueWork(name=BEAT_MARKER)], ignore_conflicts=True)
+    stored = _load()
+    app_name = get_app_name(app)
     own_names = {entry.name for entry in schedule.get_entries()}
-    reported = {}
-    for name, item in ({} if uses_rows else app.conf.beat_schedule).items():
+    routes = list_routes(app)
+    reported = [
+        copy(each)
+        for each in stored.values()
+        # Only the entries that an earlier version has reported have no `reported_at`.
+        if each.reported_at
+        and each.app != app_name
+        and max(each.reported_at, each.beat_sent_at or each.reported_at) > now - ABANDONED_AFTER
+    ]
+    for name, item in list(({} if uses_rows else app.conf.beat_schedule).items()):
         task = str(item["task"])
         if name in own_names or (task.startswith(OWN_TASKS) and task != send.name):
             continue
         timing = Timing.from_schedule(maybe_schedule(item["schedule"], app=app))
-        each = _build(str(name), task, item.get("args"), item.get("kwargs"), timing, now)
-        each.is_reported = True
+        each = _build(name, task, item.get("args"), item.get("kwargs"), timing, now)
+        each.app, each.is_reported, each.reported_at = app_name, True, now
+        each.is_enabled = bool(item.get("enabled", True)) and name not in disabled  # RedBeat has this key.
+        each.digest = calls.get_call_digest(item)
         each.queue = _get_queue(item.get("options") or {})
         if each.queue == "":
-            each.queue = list_routes(app).get(task, "")
-        _continue(each, stored.get(each.name))
-        reported[each.name] = each
-    # `update` deletes the others, unless a row has their name.
-    Schedule.objects.exclude(name__in=reported).update(is_reported=False)
-    _replace([*reported.values()], keep_others=True)
-    update()
+            each.queue = clean_name(routes.get(task, ""))
+        reported.append(_continue(each, stored))
+    _replace(reported, stored, now)
 
 
 def _lock() -> None:
     execute("SELECT pg_advisory_xact_lock(hashtext('deadletters.schedules'))")
 
 
-def _build(name: str, task: str, args: object, kwargs: object, timing: Timing, now: datetime) -> Schedule:
+def _load() -> dict[tuple[str, str], Schedule]:
+    return {(each.app, each.name): each for each in Schedule.objects.all()}
+
+
+def _build(name: object, task: str, args: object, kwargs: object, timing: Timing, now: datetime) -> Schedule:
     """Return an unsaved `Schedule`. Of the arguments, only the message type of `queues.send` is kept."""
-    each = Schedule(name=name, task=task, timing=dict(vars(timing)), counts_from=now)
+    each = Schedule(
+        app=ROWS_APP, name=clean_name(name), task=clean_name(task), timing=dict(vars(timing)), counts_from=now
+    )
     if task == send.name:
         message_type = args[0] if isinstance(args, list | tuple) and args else None
         if isinstance(kwargs, Mapping):
             message_type = kwargs.get("message_type", message_type)
         each.source = INBOX
-        each.message_type = get_task_name(message_type) if message_type and isinstance(message_type, str) else ""
+        each.message_type = clean_name(message_type) if isinstance(message_type, str) else ""
     return each
 
 
 def _get_queue(options: Mapping[str, object]) -> str | None:
     if queue := options.get("queue"):
-        return str(getattr(queue, "name", queue))
+        return clean_name(getattr(queue, "name", queue))
     return None if options.get("exchange") or options.get("routing_key") else ""
 
 
-def _continue(current: Schedule, stored: Schedule | None) -> None:
-    """Give `current` what still applies of the stored entry with the same name."""
-    if stored is None:
+def _differ(first: Schedule, second: Schedule, fields: Sequence[str]) -> bool:
+    return any(getattr(first, field) != getattr(second, field) for field in fields)
+
+
+def _continue(current: Schedule, stored: Mapping[tuple[str, str], Schedule]) -> Schedule:
+    """Return a copy of the stored entry with the definition of `current`, or `current` if its job is new."""
+    previous = stored.get((current.app, current.name))
+    if previous is None or _differ(current, previous, _JOB):
+        return current
+    continued = copy(previous)
+    for field in (*_TIMES, *_DETAILS):
+        setattr(continued, field, getattr(current, field))
+    if _differ(current, previous, _TIMES):
+        continued.counts_from = current.counts_from
+    return continued
+
+
+def _list_rows(reported: Sequence[Schedule], stored: Mapping[tuple[str, str], Schedule], now: datetime) -> list[Entry]:
+    """Return the entries of django-celery-beat, without the rows that a reported entry has replaced."""
+    jobs = {(each.name, each.task) for each in reported}
+    keys = {(each.app, each.name) for each in reported}
+    return [
+        replace(entry, schedule=_continue(entry.schedule, stored))
+        for entry in _read_rows(now)
+        if (entry.schedule.name, entry.schedule.task) not in jobs and (ROWS_APP, entry.schedule.name) not in keys
+    ]
+
+
+def _replace(reported: Sequence[Schedule], stored: Mapping[tuple[str, str], Schedule], now: datetime) -> None:
+    """Make the table equal to `reported` and the rows, without overwriting the facts that workers record meanwhile."""
+    current = [*reported, *(entry.schedule for entry in _list_rows(reported, stored, now))]
+    _watch(current, now)
+    fields = [*_TIMES, *_DETAILS, *_WATCH, "counts_from"]
+    changed = [each for each in current if not each.pk or _differ(each, stored[each.app, each.name], fields)]
+    gone = {each.pk for each in stored.values()} - {each.pk for each in current}
+    if gone or changed:  # Lock in the order of `deadletters_record_runs`.
+        ids = [*gone, *(each.pk for each in changed if each.pk)]
+        list(Schedule.objects.filter(pk__in=ids).order_by("pk").select_for_update().values("pk"))
+        Schedule.objects.filter(pk__in=gone).delete()
+        Schedule.objects.bulk_create(
+            changed, update_conflicts=True, unique_fields=["name", "app"], update_fields=fields
+        )
+
+
+def _watch(current: Sequence[Schedule], now: datetime) -> None:
+    """Set the `_WATCH` fields. An entry whose fields change counts from now, because runs may have gone unrecorded."""
+    if not current:
         return
-    current.pk = stored.pk
-    if current.task == stored.task:
-        current.source = stored.source
-    if all(getattr(current, field) == getattr(stored, field) for field in _DEFINITION):
-        current.counts_from = stored.counts_from
+    sources = _find_sources({get_task_name(each.task) for each in current if not each.source})
+    has_beat_started = DueWork.objects.filter(name=BEAT_MARKER).exists()
+    celery_workers = SourceWorker.objects.filter(source__in=get_capturing_connectors())
+    runs_tasks = _are_current(celery_workers, celery_workers.live(), Q(checks__contains=[CAPABILITY]))
+    drainers = ServiceInstance.objects.filter(metadata__has_key="generation")  # Other systems write rows too.
+    runs_messages = _are_current(drainers, drainers.live(), Q(metadata__has_key=CAPABILITY))
+    for each in current:
+        previous = copy(each)
+        each.source = each.source or sources.get(get_task_name(each.task), "")
+        each.has_current_beat = each.reported_at is not None if each.is_reported else has_beat_started
+        each.has_current_workers = runs_tasks and (runs_messages or each.source != INBOX)
+        if _differ(each, previous, _WATCH):
+            each.counts_from = now
 
 
-def _replace(current: Sequence[Schedule], *, keep_others: bool = False) -> None:
-    """Store the entries that differ from their stored versions, and delete the stored entries that are gone."""
-    fields = [*_DEFINITION, "source", "queue", "is_reported", "counts_from"]
-    stored = {values.pop("name"): values for values in Schedule.objects.values("name", *fields)}
-    changed = [each for each in current if stored.get(each.name) != {field: getattr(each, field) for field in fields}]
-    Schedule.objects.bulk_create(changed, update_conflicts=True, unique_fields=["name"], update_fields=fields)
-    if not keep_others and (gone := stored.keys() - {each.name for each in current}):
-        Schedule.objects.filter(name__in=gone).delete()
+def _are_current(workers: QuerySet[Model], live: QuerySet[Model], is_current: Q) -> bool:
+    """Return False if a live worker is too old to record runs, or if every worker that has been seen is."""
+    if not workers.exclude(is_current).exists():
+        return True
+    return workers.filter(is_current).exists() and not live.exclude(is_current).exists()
 
 
 def get_capturing_connectors() -> dict[str, CeleryConnector]:
@@ -187,7 +256,7 @@ def get_capturing_connectors() -> dict[str, CeleryConnector]:
 
 def _find_sources(tasks: set[str]) -> dict[str, str]:
     """Return the connector of each task that a capturing worker has registered, or has ever counted."""
-    if not (sources := get_capturing_connectors()):
+    if not tasks or not (sources := get_capturing_connectors()):
         return {}
     counted = TaskCount.objects.filter(source__in=sources, task__in=tasks).values_list("source", "task").distinct()
     return {task: source for source, task in (*counted, *load_routes(sources, tasks))}
@@ -238,7 +307,7 @@ def _read_rows(now: datetime) -> Iterator[Entry]:
     for row in map(_Row._make, rows[:MAX_ENTRIES]):
         args = kwargs = None
         if row.task == send.name:
-            with suppress(ValueError):
+            with suppress(ValueError, RecursionError):
                 args, kwargs = json.loads(row.args or "[]"), json.loads(row.kwargs or "{}")
         timing = _read_timing(row, fixed_zone)
         each = _build(row.name, row.task, args, kwargs, timing, now)

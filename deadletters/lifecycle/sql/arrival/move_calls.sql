@@ -188,7 +188,8 @@ END $$;
 --     last_reported_error, import_key: stored in the occurrence.
 --     recovered_number: with an import_key, the occurrence whose recovery has failed, if any.
 --     token_cycle: the cycle in which the message failed, if that may be earlier than the letter's.
--- Locks: the streams of given-up letters, then subjects, occurrences and items. The caller has locked the letters.
+-- Locks: the streams of given-up letters, then subjects, occurrences, items and beat entries. The caller has locked the
+-- letters.
 CREATE FUNCTION deadletters_record_failures(p_failures jsonb, p_now timestamptz) RETURNS void
 LANGUAGE plpgsql{{planned}} AS $$
 DECLARE
@@ -209,6 +210,7 @@ BEGIN
     IF EXISTS (SELECT FROM queues_dead_letter_subscriptions) THEN
         PERFORM deadletters_enqueue_hooks(v_letters);
     END IF;
+    PERFORM deadletters_record_failed_runs(v_letters);
 END $$;
 
 -- Dead-letters messages of the table p_source_table, by calling that table's function in move.sql. That function

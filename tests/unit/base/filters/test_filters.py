@@ -94,6 +94,7 @@ LETTER_PARAMS: dict[str, str] = {
     "group": GROUP.hex,
     "fingerprint": "0123456789abcdef",
     "generation": "2026.1+g1",
+    "schedule": "12",
     "q": "{} 100%",
     "since": "24h",
     "until": "2026-01-31",

@@ -1,0 +1,90 @@
+-- Store what has happened to the runs of beat entries. models/schedules.py describes the columns.
+
+-- Applies events to their entries. Events may arrive late, twice or out of order, and the result is the same.
+--
+-- An event is ignored unless its entry exists and has the run's task and message type. So a header that names another
+-- job's entry has no effect. A time in the future counts as five minutes from now, which allows for a sender's clock.
+--
+-- p_events: array of objects with the fields of a Run and of a RunEvent (see common/scheduled_runs.py), and letter_id.
+-- Locks: entries in id order.
+CREATE FUNCTION deadletters_record_runs(p_events jsonb) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    v_latest CONSTANT timestamptz := clock_timestamp() + interval '5 minutes';
+    v_states CONSTANT text[] := '{queued, running, retrying, ended}';
+    v_event record;
+BEGIN
+    FOR v_event IN
+        SELECT s.id, e.step, least(e.sent_at, v_latest) AS sent_at, least(e.at, v_latest) AS at, e.letter_id,
+               coalesce(e.error, '') AS error, coalesce(e.queue, '') AS queue,
+               CASE WHEN e.step = 'started' THEN 'running'
+                    WHEN e.step IN ('succeeded', 'failed') THEN 'ended'
+                    WHEN e.step = ANY (v_states) THEN e.step END AS state
+          FROM jsonb_to_recordset(p_events) AS e(
+               app text, name text, task text, message_type text, sent_at timestamptz, step text, at timestamptz,
+               error text, queue text, letter_id uuid)
+          JOIN deadletters_schedules s
+            ON (s.app, s.name, s.task) = (e.app, e.name, e.task) AND e.message_type IN ('', s.message_type)
+         WHERE e.sent_at IS NOT NULL
+         ORDER BY s.id, e.at
+    LOOP
+        IF v_event.step IN ('sent', 'not_sent') THEN
+            UPDATE deadletters_schedules SET beat_sent_at = greatest(beat_sent_at, v_event.sent_at) WHERE id = v_event.id;
+        END IF;
+        -- Any step of a run proves that it was sent, although only its sender knows the queue.
+        IF v_event.step <> 'not_sent' THEN
+            UPDATE deadletters_schedules SET sent_at = v_event.sent_at, sent_queue = v_event.queue
+             WHERE id = v_event.id
+               AND (sent_at IS NULL OR sent_at < v_event.sent_at OR (sent_at = v_event.sent_at AND v_event.queue <> ''));
+        END IF;
+        IF v_event.state IS NOT NULL THEN
+            UPDATE deadletters_schedules
+               SET run_sent_at = v_event.sent_at, run_state = v_event.state, run_state_since = v_event.at
+             WHERE id = v_event.id
+               AND (run_sent_at IS NULL OR (run_sent_at, array_position(v_states, run_state), v_event.at)
+                                         < (v_event.sent_at, array_position(v_states, v_event.state), run_state_since));
+        END IF;
+
+        IF v_event.step = 'started' THEN
+            UPDATE deadletters_schedules SET started_at = greatest(started_at, v_event.at) WHERE id = v_event.id;
+        ELSIF v_event.step = 'succeeded' THEN
+            UPDATE deadletters_schedules
+               SET succeeded_at = greatest(succeeded_at, v_event.at),
+                   success_sent_at = greatest(success_sent_at, v_event.sent_at)
+             WHERE id = v_event.id;
+        ELSIF v_event.step IN ('failed', 'not_sent') THEN
+            UPDATE deadletters_schedules
+               SET failed_at = v_event.at, failure_sent_at = v_event.sent_at, failure_error = v_event.error,
+                   failure_letter_id = v_event.letter_id, is_send_failure = (v_event.step = 'not_sent')
+             WHERE id = v_event.id
+               AND (failure_sent_at IS NULL OR failure_sent_at < v_event.sent_at
+                    -- A second report of the same run must not replace its letter with none.
+                    OR (failure_sent_at = v_event.sent_at AND (v_event.letter_id IS NOT NULL OR failure_letter_id IS NULL)));
+        END IF;
+    END LOOP;
+END $$;
+
+-- Records the failure of each run to which one of the letters belongs.
+--
+-- The letters matter more than these facts. So an entry that stays locked, or a run that an SQL client has written
+-- wrongly, is only a warning. The lock timeout is below PostgreSQL's default deadlock_timeout.
+--
+-- Locks: as deadletters_record_runs.
+CREATE FUNCTION deadletters_record_failed_runs(p_letters uuid[]) RETURNS void
+LANGUAGE plpgsql{{by_key}} SET lock_timeout = '500ms' AS $$
+DECLARE
+    v_events jsonb;
+BEGIN
+    SELECT jsonb_agg(run || jsonb_build_object(
+               'step', 'failed', 'at', l.dead_lettered_at, 'error', l.error_class, 'letter_id', l.dead_letter_id))
+      INTO v_events
+      FROM wh_dead_letters l, jsonb_path_query({{scheduled_runs}}, '$[*] ? (@.type() == "object")') AS run
+     WHERE l.dead_letter_id = ANY (p_letters);
+    IF v_events IS NULL THEN
+        RETURN;
+    END IF;
+    BEGIN
+        PERFORM deadletters_record_runs(v_events);
+    EXCEPTION WHEN lock_not_available OR deadlock_detected OR serialization_failure OR data_exception THEN
+        RAISE WARNING 'The failure of a scheduled run was not recorded (SQLSTATE %).', SQLSTATE;
+    END;
+END $$;
