@@ -6,7 +6,6 @@ In every function, `source` is the stored name of the only source to report on, 
 from collections import Counter
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
 
 from django.db.models import Count, Max, Q, QuerySet
 
@@ -21,7 +20,7 @@ from deadletters.models import (
     RecoveryStatus,
     RunState,
 )
-from deadletters.monitoring.sources import get_sources
+from deadletters.monitoring.sources import SourceRow, get_sources
 from deadletters.recovery.queries import runs
 from queues.models import ServiceInstance
 
@@ -36,19 +35,17 @@ class SystemStatus:
 
     Attributes:
         open, held: The number of letters in each status.
-        workers: The number of live workers.
-        last_heartbeat_at: The newest heartbeat of any worker.
-        has_own_workers: True if `workers` and `last_heartbeat_at` describe the selected source's workers. False if they
-            describe the workers of the built-in queues.
-        sources_with_problems: The number of sources about which the Sources page warns, except for a temporary spool.
+        lacks_workers: No worker of the built-in queues is live. False if the selected source has its own workers.
+        last_heartbeat_at: The newest heartbeat of a worker of the built-in queues.
+        sources_with_problems: The number of sources about which the Sources page warns, except for a temporary spool,
+            and except for the lack of a worker, which `not_running` reports.
         has_temporary_spool: A live worker's only warning is that its spool is temporary.
     """
 
     open: int
     held: int
-    workers: int
+    lacks_workers: bool
     last_heartbeat_at: datetime | None
-    has_own_workers: bool
     sources_with_problems: int
     has_temporary_spool: bool
 
@@ -59,21 +56,23 @@ def get_status(*, now: datetime, source: str | None = None) -> SystemStatus:
     by_status = by_source[source] if source else sum(by_source.values(), Counter())
     source_rows = get_sources(now, only=source, counts=by_source)
     # `summary` describes the source's workers. It is None for a source that has none, such as a broker.
-    own_workers = source_rows[0].summary if source and source_rows else None
-    if own_workers:
-        workers: dict[str, Any] = {"alive": own_workers.live, "newest": own_workers.last_seen_at}
-    else:
-        alive = Q(pk__in=ServiceInstance.objects.workers().live())
-        workers = ServiceInstance.objects.aggregate(alive=Count("pk", filter=alive), newest=Max("last_heartbeat_at"))
+    has_own_workers = bool(source and source_rows and source_rows[0].summary)
+    alive = Q(pk__in=ServiceInstance.objects.workers().live())
+    workers = ServiceInstance.objects.aggregate(alive=Count("pk", filter=alive), newest=Max("last_heartbeat_at"))
     return SystemStatus(
         open=by_status[RecoveryStatus.PENDING],
         held=by_status[RecoveryStatus.HELD],
-        workers=workers["alive"],
+        lacks_workers=not (workers["alive"] or has_own_workers),
         last_heartbeat_at=workers["newest"],
-        has_own_workers=own_workers is not None,
-        sources_with_problems=sum(row.has_problem for row in source_rows),
+        sources_with_problems=sum(_needs_attention(row) for row in source_rows),
         has_temporary_spool=any(row.summary and row.summary.temporary_spools for row in source_rows),
     )
+
+
+def _needs_attention(row: SourceRow) -> bool:
+    if row.summary and row.health == "offline":
+        return row.summary.needs_attention or any(token.is_refused for token in row.tokens)
+    return row.has_problem
 
 
 def _get_letters(source: str | None) -> QuerySet[DeadLetter]:

@@ -6,6 +6,8 @@ the `section` view loads or refreshes one section. A section that has nothing to
 
 The parameter `list` selects one of the page's tabs. The sections behind the other tabs are loaded too, because they
 supply the *slots*: the parts of the title, the second line and the tabs that are in `overview/slots/`.
+
+The notice about work that is not running is a slot of "groups". The title depends on both, so one poll updates both.
 """
 
 from collections.abc import Callable
@@ -35,7 +37,7 @@ from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params, one_of
 from deadletters.web.common.polling import skip_unchanged
 from deadletters.web.common.sources import check_source_param, get_source_filter
-from deadletters.web.overview import backlog, queries
+from deadletters.web.overview import backlog, not_running, queries
 from deadletters.web.overview.checklist import get_setup
 from queues.core.sources import OUTBOX, PERSPECTIVES, SOURCES
 
@@ -146,6 +148,20 @@ def _collect_optional_context(section: str, request: HttpRequest) -> dict[str, A
     return {key: value for _receiver, context in responses for key, value in context.items()}
 
 
+def _list_not_running(request: HttpRequest) -> list[not_running.Line]:
+    """Return the lines of the notice about work that is not running, and cache them on the request."""
+    if not hasattr(request, "deadletters_not_running"):
+        lines = not_running.list_lines(now=timezone.now(), source=get_source_filter(request).source_table)
+        request.deadletters_not_running = lines  # type: ignore[attr-defined]
+    return request.deadletters_not_running  # type: ignore[attr-defined,no-any-return]
+
+
+def _get_poll_state(request: HttpRequest, name: str) -> object:
+    if name == "groups":
+        return get_letters_state(), _list_not_running(request)
+    return get_letters_state() if name in LETTER_SECTIONS else None
+
+
 SECTIONS = {
     "setup": SectionDefinition(gettext_noop("First steps"), _load_setup),
     "status": SectionDefinition(gettext_noop("Workers and sources"), _load_status),
@@ -163,10 +179,10 @@ SECTIONS = {
 
 SECTIONS_WITH_SLOTS = ("status", "retrying", "groups", "runs")
 
-LETTER_SECTIONS = ("failures", "groups", "recovered", "activity")
+LETTER_SECTIONS = ("failures", "recovered", "activity")
 """The sections that depend only on letters, audited actions and the time. Polls skip them while nothing changes.
 
-The other sections also depend on workers or queues, and are rendered for every poll.
+"groups" is skipped if its notice is unchanged too. The others depend on workers or queues, and are always rendered.
 """
 
 LISTS = ("attention", "automatic", "retrying", "runs")
@@ -207,6 +223,7 @@ def overview(request: HttpRequest) -> HttpResponse:
         "source": filters.source,
         "sources": load_section("sources", list_sources).value or [],
         "has_queue": has_queue,
+        "not_running": _list_not_running(request),
     }
     return render(request, "deadletters/overview/overview.html", context)
 
@@ -214,7 +231,7 @@ def overview(request: HttpRequest) -> HttpResponse:
 @require_permission(permissions.VIEW)
 @require_safe
 @_allow_filters
-@skip_unchanged(lambda _request, name: get_letters_state() if name in LETTER_SECTIONS else None)
+@skip_unchanged(_get_poll_state)
 def section(request: HttpRequest, name: str) -> HttpResponse:
     """Show one section of the overview: as a fragment for htmx, otherwise as a page of its own."""
     now = timezone.now()
@@ -226,6 +243,8 @@ def section(request: HttpRequest, name: str) -> HttpResponse:
         "source": get_source_filter(request).source,
         "now": now,
     }
+    if name == "groups":
+        context["not_running"] = _list_not_running(request)
     return render(request, f"deadletters/overview/{template}", context)
 
 

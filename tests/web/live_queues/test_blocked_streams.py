@@ -247,7 +247,7 @@ def test_blocked_messages_that_fill_the_scan_do_not_pass_for_an_exact_count(page
     response = page.get("/queues/")
 
     assert "2+" in get_text(response, "[data-blocked]")
-    assert get_text(response, "tr:has([data-blocked]) [data-label='Due now']") == "?"
+    assert get_text(response, "tr:has([data-blocked]) [data-label='Due now']") == "Unknown"
 
 
 def test_streams_with_the_most_waiting_come_first_on_every_page(page, charge, remove):

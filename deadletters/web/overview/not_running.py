@@ -1,0 +1,140 @@
+"""Write the overview's notice about work that has not failed, and so has no letter, but is not running.
+
+In every function, `source` is the stored name of the only source to report on, or None for all sources.
+"""
+
+from collections.abc import Sequence
+from datetime import datetime
+from functools import partial
+from typing import NamedTuple
+
+from django.urls import reverse
+from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
+
+from deadletters.base.display.sections import load_section
+from deadletters.base.labels import display_name
+from deadletters.connectors.celery.workers import has_workers, summarize_workers
+from deadletters.connectors.registry import load_all_connectors
+from deadletters.live_queues.queries.streams import count_blocked_messages
+from deadletters.models import QueueProblem
+from deadletters.monitoring import celery_queues
+from deadletters.monitoring.celery_queues import QueueState, QueueStatus
+from deadletters.monitoring.schedules.status import State, list_statuses
+from queues.core.sources import SOURCES
+
+CAUSES = ("sources", "no_worker", "missed", "unsent", "falling_behind", "blocked", "unchecked")
+"""The order of the notice's lines, worst first. "unchecked" is a check that failed, which is no proof of health."""
+
+
+class Line(NamedTuple):
+    """One line of the notice. Names in `text` are masked."""
+
+    cause: str
+    text: str
+    link_text: str
+    url: str
+
+
+def list_lines(*, now: datetime, source: str | None) -> list[Line]:
+    """Return the notice's lines, or [] if all work is running. A check that fails does not hide the others."""
+    checks = [
+        (_check_sources, _("Could not check the sources’ workers."), _("View sources"), "source_list"),
+        (_check_queues, _("Could not check Celery’s queues."), _("View queues"), "queue_overview"),
+        (_check_schedules, _("Could not check the schedules."), _("View schedules"), "schedule_list"),
+        (_check_streams, _("Could not check for blocked streams."), _("View streams"), "blocked_stream_list"),
+    ]
+    lines = []
+    for check, error_text, link_text, url_name in checks:
+        section = load_section(f"not running: {url_name}", partial(check, now, source))
+        url = reverse(f"deadletters:{url_name}")
+        findings = [_Finding("unchecked", error_text)] if section.value is None else section.value
+        lines += [Line(finding.cause, finding.text, link_text, url + finding.anchor) for finding in findings]
+    return sorted(lines, key=lambda line: CAUSES.index(line.cause))
+
+
+class _Finding(NamedTuple):
+    cause: str
+    text: str
+    anchor: str = ""
+
+
+def _check_sources(_now: datetime, source: str | None) -> list[_Finding]:
+    connectors = load_all_connectors()
+    names = [name for name in connectors if source in (None, name) and has_workers(connectors[name])]
+    if not names:
+        return []
+    summaries = summarize_workers()
+    # A source whose first worker has yet to connect is reported only on its own overview.
+    names = [name for name in names if not summaries[name].live and (summaries[name].last_seen_at or source)]
+    if not names:
+        return []
+    if len(names) == 1:
+        text = _("The source %(name)s has no worker.") % {"name": display_name(names[0])}
+    else:
+        text = ngettext("%(count)s source has no worker.", "%(count)s sources have no worker.", len(names))
+        text %= {"count": f"{len(names):,}"}
+    return [_Finding("sources", text)]
+
+
+def _check_queues(now: datetime, source: str | None) -> list[_Finding]:
+    sources = celery_queues.list_sources([source] if source else None, now=now)
+    queues = [queue for each in sources for queue in each.queues]
+    findings = []
+    if unserved := [queue for queue in queues if queue.state is QueueState.NO_WORKER]:
+        findings.append(_describe_queues("no_worker", _("No worker consumes %(queues)s."), unserved))
+    if behind := [queue for queue in queues if queue.state is QueueState.FALLING_BEHIND]:
+        findings.append(_describe_queues("falling_behind", _("Workers are falling behind on %(queues)s."), behind))
+    # A queue without a worker must not look repaired because its probe has begun to fail.
+    if unmeasured := [queue for queue in queues if _was_left_waiting(queue)]:
+        text = _("Could not measure %(queues)s, where tasks were waiting without a worker.")
+        findings.append(_describe_queues("unchecked", text, unmeasured))
+    return findings
+
+
+def _was_left_waiting(queue: QueueStatus) -> bool:
+    return queue.problem not in (None, QueueProblem.NO_LIVE_WORKER) and bool(queue.last_length) and not queue.workers
+
+
+def _describe_queues(cause: str, sentence: str, queues: Sequence[QueueStatus]) -> _Finding:
+    """Fill in the `queues` of a sentence, add the number of waiting tasks, and link to the longest queue's source."""
+    longest = max(queues, key=lambda queue: queue.last_length or 0)
+    name = f"{display_name(longest.name)} ({display_name(longest.source)})"
+    if others := len(queues) - 1:
+        phrase = ngettext("%(name)s and %(count)s other queue", "%(name)s and %(count)s other queues", others)
+        name = phrase % {"name": name, "count": f"{others:,}"}
+    text = sentence % {"queues": name}
+    if tasks := sum(queue.length or 0 for queue in queues):
+        text += " " + ngettext("%(count)s task waits.", "%(count)s tasks wait.", tasks) % {"count": f"{tasks:,}"}
+    return _Finding(cause, text, f"#celery-{longest.source}")
+
+
+def _check_schedules(now: datetime, source: str | None) -> list[_Finding]:
+    statuses = [status for status in list_statuses(now) if source in (None, status.job.source)]
+    findings = []
+    if count := sum(status.state is State.MISSED for status in statuses):
+        text = ngettext("%(count)s scheduled job was missed.", "%(count)s scheduled jobs were missed.", count)
+        findings.append(_Finding("missed", text % {"count": f"{count:,}"}))
+    if count := sum(status.is_send_overdue for status in statuses):
+        text = ngettext(
+            "Beat could not send %(count)s scheduled job.", "Beat could not send %(count)s scheduled jobs.", count
+        )
+        findings.append(_Finding("unsent", text % {"count": f"{count:,}"}))
+    return findings
+
+
+def _check_streams(_now: datetime, source: str | None) -> list[_Finding]:
+    if source not in (None, *SOURCES):
+        return []
+    blocked = count_blocked_messages(source)
+    if not blocked.messages:
+        return []
+    streams = ngettext("%(count)s blocked stream", "%(count)s blocked streams", blocked.streams)
+    if blocked.is_capped:
+        text = _("At least %(count)s messages wait in blocked streams.")
+    else:
+        text = ngettext(
+            "%(count)s message waits in %(streams)s.", "%(count)s messages wait in %(streams)s.", blocked.messages
+        )
+    values = {"count": f"{blocked.messages:,}", "streams": streams % {"count": f"{blocked.streams:,}"}}
+    return [_Finding("blocked", text % values)]
