@@ -33,6 +33,7 @@ nav:
   - On call:
       - operator-guide/troubleshooting.md
       - operator-guide/queues.md
+      - operator-guide/celery-queues.md
       - operator-guide/triage.md
       - operator-guide/recovery.md
       - operator-guide/automatic-recovery.md

@@ -37,6 +37,22 @@ groups:
         labels: {severity: page}
         annotations:
           summary: Messages in the {{ $labels.source }} have waited for a worker for more than ten minutes.
+      - alert: DeadlettersMessagesBlocked
+        expr: max by (source) (deadletters_queue_blocked_messages) > 0
+        for: 1h
+        labels: {severity: ticket}
+        annotations:
+          summary: Messages in the {{ $labels.source }} have been waiting behind dead letters for an hour.
+      # A queue that is not measured has no series. Its last known state counts for a day, so a gap resolves nothing.
+      - alert: DeadlettersCeleryQueueStuck
+        expr: |
+          last_over_time((
+            max by (source, queue) (deadletters_celery_queue_length{fault!=""})
+            or 0 * max by (source, queue) (deadletters_celery_queue_length)
+          )[1d:1m]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: The Celery queue {{ $labels.queue }} of {{ $labels.source }} has no worker, or is falling behind.
       - alert: DeadlettersDestinationUnreachable
         expr: max(deadletters_open_circuits) > 0
         for: 15m

@@ -1,7 +1,7 @@
 """Prometheus metrics. They are read from the database, so every web process reports the same values.
 
-Label values come from fixed sets and the names of sources, handlers, perspectives and schedules, never from messages,
-so the number of series is bounded.
+Label values come from fixed sets and the names of sources, handlers, perspectives, schedules and Celery queues, never
+from messages, so the number of series is bounded.
 """
 
 from collections import Counter, defaultdict
@@ -22,8 +22,10 @@ from deadletters.letters.queries.counts import count_by_source
 from deadletters.live_queues.queries import perspectives
 from deadletters.live_queues.queries.depth import get_depth
 from deadletters.live_queues.queries.handlers import find_waiting
+from deadletters.live_queues.queries.streams import count_blocked_messages
 from deadletters.live_queues.queries.workers import list_handlers
 from deadletters.models import ConnectorState, DeadLetter, Disposition, Reception, RecoveryRun, RecoveryStatus, RunState
+from deadletters.monitoring.celery_queues import QueueState, list_sources
 from deadletters.monitoring.health import Activity, Health
 from deadletters.monitoring.schedules import status as schedules
 from queues.core.sources import INBOX, SHORT_NAMES
@@ -44,6 +46,7 @@ class DatabaseCollector(Collector):
         connectors = load_all_connectors()
         yield from _collect_letters(now, connectors)
         yield from _collect_queues(now)
+        yield from _collect_celery_queues(now)
         yield from _collect_handlers(now)
         yield from _collect_schedules(now)
         yield from _collect_perspectives(now)
@@ -94,21 +97,41 @@ def _collect_queues(now: datetime) -> Iterator[Metric]:
     messages = CounterMetricFamily(
         "deadletters_queue_messages", "Messages that entered or left a queue.", labels=["source", "event"]
     )
+    blocked = GaugeMetricFamily(
+        "deadletters_queue_blocked_messages", "Messages that wait behind a dead letter, at least.", labels=["source"]
+    )
     for source, counters in get_counters().items():
         name = SHORT_NAMES[source]
         depth.add_metric([name], counters.depth)
         oldest = get_depth(source, now=now, due_only=True).oldest_due_at if counters.depth else None
         wait.add_metric([name], _get_age(oldest, now))
+        blocked.add_metric([name], count_blocked_messages(source).messages if counters.depth else 0)
         messages.add_metric([name, "sent"], counters.sent)
         messages.add_metric([name, "succeeded"], counters.succeeded)
         messages.add_metric([name, "dead_lettered"], counters.dead_lettered)
-    yield from (depth, wait, messages)
+    yield from (depth, wait, blocked, messages)
 
     workers = ServiceInstance.objects.workers().live().count()
     yield GaugeMetricFamily("deadletters_workers", "Live workers, whatever their number of processes.", workers)
     # `state` belongs to the destination's circuit breaker, which is closed while the destination works.
     unreachable = Destination.objects.exclude(state="closed").count()
     yield GaugeMetricFamily("deadletters_open_circuits", "Outbox destinations that are unreachable.", unreachable)
+
+
+def _collect_celery_queues(now: datetime) -> Iterator[Metric]:
+    """Yield a series for each measured queue. Queues with the same labels, such as on two brokers, are added up."""
+    lengths: defaultdict[tuple[str, str, str], int] = defaultdict(int)
+    for source in list_sources(now=now):
+        for queue in source.queues:
+            if queue.length is not None:
+                fault = queue.state.value if queue.state in (QueueState.NO_WORKER, QueueState.FALLING_BEHIND) else ""
+                lengths[queue.source, mask_text(queue.name), fault] += queue.length
+    gauge = GaugeMetricFamily(
+        "deadletters_celery_queue_length", "Tasks that wait in a Celery queue.", labels=["source", "queue", "fault"]
+    )
+    for labels, length in lengths.items():
+        gauge.add_metric(labels, length)
+    yield gauge
 
 
 def _collect_handlers(now: datetime) -> Iterator[Metric]:

@@ -31,10 +31,42 @@ def test_promtool_accepts_the_example_rules():
     ids=["up", "no workers", "goes down", "never up", "restarts"],
 )
 def test_rule_fires_while_the_metrics_cannot_be_scraped(tmp_path, scrapes, fires):
-    check = {"expr": 'count(ALERTS{alertname="DeadlettersDown", alertstate="firing"})', "eval_time": "16m"}
+    check_rule(tmp_path, "DeadlettersDown", {'deadletters_workers{job="any"}': scrapes}, at="16m", fires=fires)
+
+
+@pytest.mark.parametrize(
+    ("stuck", "moving", "fires"),
+    [
+        ("500x30", "_x30", True),
+        ("_x30", "500x30", False),
+        ("500x9 stale", "_x10 20x20", False),
+        ("500x9 stale", "_x30", True),
+        ("500x9 stale", "_x10 0x3 stale", False),
+    ],
+    ids=["no worker", "busy", "worker returns", "no longer measured", "not measured after its end"],
+)
+def test_rule_fires_while_a_celery_queue_was_last_seen_stuck(tmp_path, stuck, moving, fires):
+    series = {
+        'deadletters_celery_queue_length{source="shop", queue="mail", fault="no_worker"}': stuck,
+        'deadletters_celery_queue_length{source="shop", queue="mail"}': moving,
+    }
+
+    check_rule(tmp_path, "DeadlettersCeleryQueueStuck", series, at="30m", fires=fires)
+
+
+@pytest.mark.parametrize(("counts", "fires"), [("9x70", True), ("9x30 0x40", False)])
+def test_rule_fires_once_messages_have_been_blocked_for_an_hour(tmp_path, counts, fires):
+    series = {'deadletters_queue_blocked_messages{source="inbox"}': counts}
+
+    check_rule(tmp_path, "DeadlettersMessagesBlocked", series, at="65m", fires=fires)
+
+
+def check_rule(tmp_path, name, series, *, at, fires):
+    """Assert whether a rule fires at a time, given each series' values for each minute."""
+    check = {"expr": f'count(ALERTS{{alertname="{name}", alertstate="firing"}})', "eval_time": at}
     test = {
         "interval": "1m",
-        "input_series": [{"series": 'deadletters_workers{job="any"}', "values": scrapes}],
+        "input_series": [{"series": selector, "values": values} for selector, values in series.items()],
         "promql_expr_test": [check | {"exp_samples": [{"labels": "{}", "value": 1}] if fires else []}],
     }
     (tmp_path / "test.yml").write_text(json.dumps({"rule_files": [str(RULES)], "tests": [test]}))

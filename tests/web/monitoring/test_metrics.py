@@ -3,17 +3,20 @@
 import re
 from datetime import timedelta
 from pathlib import Path
+from secrets import token_hex
 
 import pytest
 from django.urls import reverse
 from django.utils import timezone
 from prometheus_client.parser import text_string_to_metric_families
 
-from deadletters.models import ConnectorState, Disposition, RecoveryStatus, RemoteSource
+from deadletters.models import ConnectorState, Disposition, RecoveryStatus
 from queues import handles, send
+from tests.support.celery_queues import add_samples, add_worker
 from tests.support.connectors import WEBHOOK_CONFIG
 from tests.support.factories import create_letter
 from tests.support.projecting import create_perspectives_in_many_states
+from tests.support.queued import block_stream, create_message
 from tests.support.schedules import create_row
 
 pytestmark = pytest.mark.django_db
@@ -85,6 +88,40 @@ def test_letter_held_for_inspection_is_old_until_an_operator_decides(client, sta
     assert scrape(client)["deadletters_oldest_open_letter_age_seconds",] // 86_400 == days
 
 
+def test_messages_behind_a_held_letter_are_counted(client):
+    stream_id = block_stream(status=RecoveryStatus.HELD).stream_id
+    create_message(stream_id=stream_id), create_message(stream_id=stream_id), create_message()
+
+    assert scrape(client)["deadletters_queue_blocked_messages", "inbox"] == 2
+
+
+def test_only_measured_celery_queues_have_a_length(client):
+    add_worker("shop", "celery", "idle", "unmeasured")
+    add_samples("shop", "mail", [500] * 6)
+    add_samples("shop", "celery", range(200, 510, 10))
+    add_samples("shop", "idle", [0])
+
+    samples = scrape(client)
+
+    assert {key[1:]: value for key, value in samples.items() if key[0] == "deadletters_celery_queue_length"} == {
+        ("no_worker", "mail", "shop"): 500,
+        ("falling_behind", "celery", "shop"): 500,
+        ("", "idle", "shop"): 0,
+    }
+
+
+def test_celery_queues_whose_masked_names_are_equal_share_a_series(client):
+    names = [f"mail?password={token_hex()}" for _ in range(2)]
+    add_worker("shop", *names)
+    for name in names:
+        add_samples("shop", name, [3])
+
+    (key,) = [key for key in scrape(client) if key[0] == "deadletters_celery_queue_length"]
+
+    assert key[2] not in names
+    assert scrape(client)[key] == 6
+
+
 def test_only_polling_connectors_have_a_last_import_time(client):
     ConnectorState.objects.create(name="billing")
     ConnectorState.objects.create(name="partner", imported_count=1)
@@ -109,7 +146,8 @@ def test_data_adds_no_series(client):
 
 def test_documentation_and_example_rules_name_real_metrics(client, handlers):
     ConnectorState.objects.create(name="billing")
-    RemoteSource.objects.create(name="shop")
+    add_worker("shop", "celery")
+    add_samples("shop", "celery", [0])
     create_perspectives_in_many_states()
     handles("carts.ClearOld")(print)
     create_row()
