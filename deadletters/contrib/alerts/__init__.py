@@ -3,7 +3,8 @@
 Start reading at `services`, which checks each enabled `AlertRule`:
 
 1. `conditions` finds the problems that match the rule. The *Incident* condition has its own package, `incidents`,
-   and also reports long `pauses`. *Schedule missed* is in `schedules`, and the *Daily summary* in `summaries`.
+   and also reports long `pauses`. *Schedule missed* is in `schedules`, *Celery queue without a worker* in
+   `celery_queues`, and the *Daily summary* in `summaries`.
 2. `findings` turns each new problem into the text of a notification.
 3. `channels` stores the notification in the outbox, from which a worker sends it with the Apprise library.
 

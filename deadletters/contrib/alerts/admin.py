@@ -81,6 +81,9 @@ class AlertRuleForm(OptimisticLockForm):
         if kind == AlertKind.CONNECTOR_SILENT and is_queue(self.cleaned_data.get("source", "")):
             message = "This source is a queue and has no connector. Use the condition “Workers silent”."
             self.add_error("source", forms.ValidationError(message, code="no_connector"))
+        if kind == AlertKind.NO_WORKER and is_queue(self.cleaned_data.get("source", "")):
+            message = "This source is a built-in queue. The condition “Incident” reports its missing workers."
+            self.add_error("source", forms.ValidationError(message, code="no_celery_source"))
         if kind == AlertKind.SUMMARY and is_pager(self.cleaned_data.get("channel", "")):
             message = "A summary would wake the on-call operator every day. Choose a channel that is not a pager."
             self.add_error("channel", forms.ValidationError(message, code="summary_to_pager"))

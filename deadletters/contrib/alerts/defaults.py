@@ -12,6 +12,8 @@ from queues.db import fetch_value
 DEFAULT_CHANNEL = "default"
 PAGER_CHANNEL = "pager"
 DEFAULT_ALERTS = (AlertKind.INCIDENT, AlertKind.RUN_STOPPED, AlertKind.CONNECTOR_SILENT)
+LATER_ALERTS = (AlertKind.SUMMARY, AlertKind.SCHEDULE_MISSED, AlertKind.NO_WORKER)
+"""The kinds that an installation with rules of its own gets too, because they may be newer than those rules."""
 
 
 def create_default_alert_rules() -> None:
@@ -20,8 +22,7 @@ def create_default_alert_rules() -> None:
     - `pager` gets a rule for emergencies, if it has never had a rule.
     - `default` gets a rule for each kind in `DEFAULT_ALERTS`, if no rule has ever existed. Rules for `pager` are
       ignored here, so that the two channels can be configured in either order.
-    - `default` gets a daily summary, if it has never had one and is not a pager.
-    - `default` gets a rule for missed schedules, if it has never had one.
+    - `default` gets a rule for each kind in `LATER_ALERTS`, if it has never had that kind. A pager gets no summary.
 
     Deleted rules count as having existed, so a rule that an operator has deleted is not created again.
     """
@@ -33,15 +34,12 @@ def create_default_alert_rules() -> None:
             return  # Another process is creating the rules.
         used = _list_used_rules()
         used_channels = {channel for channel, _kind in used}
-        if DEFAULT_CHANNEL in channels and used_channels <= {PAGER_CHANNEL}:
-            for kind in DEFAULT_ALERTS:
-                _create_rule(name=str(kind.label), kind=kind, channel=DEFAULT_CHANNEL)
-        needs_summary = DEFAULT_CHANNEL in channels and (DEFAULT_CHANNEL, AlertKind.SUMMARY) not in used
-        if needs_summary and not is_pager(DEFAULT_CHANNEL):
-            _create_rule(name=str(AlertKind.SUMMARY.label), kind=AlertKind.SUMMARY, channel=DEFAULT_CHANNEL)
-        if DEFAULT_CHANNEL in channels and (DEFAULT_CHANNEL, AlertKind.SCHEDULE_MISSED) not in used:
-            kind = AlertKind.SCHEDULE_MISSED
-            _create_rule(name=str(kind.label), kind=kind, channel=DEFAULT_CHANNEL)
+        if DEFAULT_CHANNEL in channels:
+            kinds = list(DEFAULT_ALERTS) if used_channels <= {PAGER_CHANNEL} else []
+            kinds += [kind for kind in LATER_ALERTS if (DEFAULT_CHANNEL, kind) not in used]
+            for kind in kinds:
+                if not (kind == AlertKind.SUMMARY and is_pager(DEFAULT_CHANNEL)):
+                    _create_rule(name=str(kind.label), kind=kind, channel=DEFAULT_CHANNEL)
         if PAGER_CHANNEL in channels and PAGER_CHANNEL not in used_channels:
             _create_rule(name="Emergency", scope=IncidentScope.EMERGENCIES, channel=PAGER_CHANNEL)
 

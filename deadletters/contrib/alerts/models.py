@@ -28,6 +28,7 @@ class AlertKind(models.TextChoices):
     WORKER_SILENT = "worker_silent", _("Workers silent")
     CONNECTOR_SILENT = "connector_silent", _("Source silent")
     SCHEDULE_MISSED = "schedule_missed", _("Schedule missed")
+    NO_WORKER = "no_worker", _("Celery queue without a worker")
     SUMMARY = "summary", _("Daily summary")
 
 

@@ -6,6 +6,7 @@ The state is in the rule's `Alert` rows, whose keys are:
 - `missed:<entry>:<notification>`: The entry was reported at `last_seen_at`, together with the others of that
   notification.
 - `outage:<source>:<type>`: An alert about beat or the workers was last open at `last_seen_at`. An empty part means any.
+- `outage:::<queue>`: The same, for the channel's alert about a Celery queue without a worker.
 """
 
 from collections import defaultdict
@@ -16,6 +17,8 @@ from uuid import uuid4
 
 from django.db.models import Q
 
+from deadletters.common.text import excerpt
+from deadletters.contrib.alerts.celery_queues import list_reported_queues
 from deadletters.contrib.alerts.conditions import matches_type
 from deadletters.contrib.alerts.findings import ACTION_NEEDED, RESOLVED, Finding, build_path, format_time, mask_name
 from deadletters.contrib.alerts.incidents.check import BEAT
@@ -28,6 +31,7 @@ from queues.core.sources import INBOX
 CONFIRM_AFTER = timedelta(minutes=2)
 """How long an entry must stay missed. The count of a success follows the end of its run, and a pause's end its run."""
 MAX_LISTED = 5
+MAX_ERROR_LENGTH = 150
 ADVICE = "A success can go unrecorded, so check whether the work was done before you run it again."
 
 
@@ -42,7 +46,7 @@ def check_schedules(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[F
     missed = {
         f"suspected:{entry_id}": status
         for entry_id, status in statuses.items()
-        if status.state is State.MISSED and entry_id not in reported_ids
+        if (status.state is State.MISSED or status.is_send_overdue) and entry_id not in reported_ids
     }
     suspected = rule.alerts.filter(key__startswith="suspected:")
     suspected.exclude(key__in=missed).delete()
@@ -76,8 +80,7 @@ def _resolve(reported: Sequence[Alert], statuses: Mapping[str, Status], *, is_pa
             ending = "An entry was deleted"
         elif status.state is State.DISABLED:
             ending = f"{_name(status)} was disabled"
-        # A missed entry's last success is older than this. A newer one may have been committed just after that check.
-        elif status.last_success_at and status.last_success_at > alert.last_seen_at - MIN_GRACE:
+        elif _has_succeeded(status, reported_at=alert.last_seen_at):
             ending = f"{_name(status)} has succeeded"
         else:
             open_keys.add(key)
@@ -92,6 +95,13 @@ def _resolve(reported: Sequence[Alert], statuses: Mapping[str, Status], *, is_pa
         finding = Finding(key=key, action=RESOLVED, summary=lines[0], path=build_path("schedule_list"), is_success=True)
         summary = f"{len(lines):,} schedules are no longer missed"
         yield replace(finding, summary=summary, detail=_list_lines(lines)) if len(lines) > 1 else finding
+
+
+def _has_succeeded(status: Status, *, reported_at: datetime) -> bool:
+    if status.state in (State.MISSED, State.FAILED):  # A recent success may be the recovery of an earlier run.
+        return False
+    # A missed entry's last success is older than this. A newer one may have been committed just after that check.
+    return bool(status.last_success_at and status.last_success_at > reported_at - MIN_GRACE)
 
 
 def _track_outages(rule: AlertRule, now: datetime) -> dict[str, datetime]:
@@ -109,6 +119,8 @@ def _track_outages(rule: AlertRule, now: datetime) -> dict[str, datetime]:
     )
     lanes = not_drained.exclude(severity=Severity.NONE).values_list("lane", flat=True).distinct()
     keys += [f"outage:{INBOX}:{lane}" for lane in lanes]
+    # Only the same channel counts, because a line in a chat must not replace a page about a missed schedule.
+    keys += [f"outage:::{queue}" for queue in list_reported_queues(rule.channel)]
     Alert.objects.bulk_create(
         [Alert(rule=rule, key=key, last_seen_at=now) for key in keys],
         update_conflicts=True,
@@ -123,13 +135,15 @@ def _track_outages(rule: AlertRule, now: datetime) -> dict[str, datetime]:
 def _is_suppressed(status: Status, outages: Mapping[str, datetime], now: datetime) -> bool:
     source, name = status.job
     grace = status.entry.timing.get_grace(status.due_at or now)
-    keys = ("outage::", f"outage:{source}:", f"outage:{source}:{name}")
+    keys = ["outage::", f"outage:{source}:", f"outage:{source}:{name}"]
+    if not status.is_send_overdue:  # A task that beat could not send has not reached its queue.
+        keys.append(f"outage:::{status.queue}")
     return any(outages[key] > now - grace for key in keys if key in outages)
 
 
 def _describe_missed(key: str, statuses: Sequence[Status]) -> Finding:
     lines = [
-        f"{_name(status)} was due at {format_time(status.due_at)}. {mask_name(status.cause)}".strip()
+        f"{_name(status)} was due at {format_time(status.due_at)}. {mask_name(_get_cause(status))}".strip()
         for status in statuses
         if status.due_at
     ]
@@ -142,6 +156,12 @@ def _describe_missed(key: str, statuses: Sequence[Status]) -> Finding:
         path=build_path("schedule_list"),
         sources=sorted({status.job.source for status in statuses}),
     )
+
+
+def _get_cause(status: Status) -> str:
+    if status.is_send_overdue and status.failure:
+        return f"Beat could not send it. {excerpt(status.failure.error, MAX_ERROR_LENGTH)}"
+    return status.cause
 
 
 def _name(status: Status) -> str:

@@ -17,6 +17,7 @@ from deadletters.base.timeouts import statement_timeout
 from deadletters.conf import conf
 from deadletters.connectors.celery import reception
 from deadletters.contrib.alerts import channels, summaries
+from deadletters.contrib.alerts.celery_queues import check_queues
 from deadletters.contrib.alerts.channels import Notification
 from deadletters.contrib.alerts.conditions import CONDITIONS, EVENT_WINDOW, is_queue
 from deadletters.contrib.alerts.conf import alerts_conf
@@ -104,6 +105,8 @@ def _check_rule(rule: AlertRule, send: Sender) -> int:
             findings += check_pauses(rule, now)
     elif rule.kind == AlertKind.SCHEDULE_MISSED:
         findings = check_schedules(rule, now, is_pager=is_pager)
+    elif rule.kind == AlertKind.NO_WORKER:
+        findings = check_queues(rule, now)
     elif rule.kind == AlertKind.SUMMARY:
         # On a pager, a summary would wake an operator, and never resolve.
         findings = [] if is_pager else summaries.check_summary(rule, now)

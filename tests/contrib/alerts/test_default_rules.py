@@ -25,7 +25,11 @@ def migrate(settings):
 
 def test_rules_are_created_once_the_default_channel_exists(migrate):
     assert migrate("chat") == []
-    assert migrate() == migrate() == ["connector_silent", "incident", "run_stopped", "schedule_missed", "summary"]
+    assert (
+        migrate()
+        == migrate()
+        == ["connector_silent", "incident", "no_worker", "run_stopped", "schedule_missed", "summary"]
+    )
 
 
 def test_a_channel_that_is_added_later_needs_no_migrate(settings):
@@ -34,7 +38,7 @@ def test_a_channel_that_is_added_later_needs_no_migrate(settings):
     periodic_work.check_alerts()
     periodic_work.check_alerts()
 
-    assert AlertRule.objects.count() == 5
+    assert AlertRule.objects.count() == 6
 
 
 @pytest.mark.parametrize("channels", [["default", "pager"], ["pager", "default"]])
@@ -42,7 +46,7 @@ def test_chat_and_the_pager_get_their_rules_in_either_order(migrate, channels):
     for channel in channels * 2:
         migrate(channel)
 
-    assert AlertRule.objects.filter(channel="default").count() == 5
+    assert AlertRule.objects.filter(channel="default").count() == 6
     assert AlertRule.objects.get(channel="pager").scope == IncidentScope.EMERGENCIES
 
 
@@ -64,12 +68,19 @@ def test_deleted_rules_do_not_return(migrate):
 
 def test_an_installation_that_has_had_its_own_rule_gets_only_the_newer_rules(migrate, client):
     rule = AlertRule.objects.create(name="Mine", kind="spike", channel="chat")
-    assert migrate() == ["schedule_missed", "spike", "summary"]
+    assert migrate() == ["no_worker", "schedule_missed", "spike", "summary"]
 
     client.force_login(create_user("root", is_superuser=True, is_staff=True))
     client.post(admin_url(AlertRule, "delete", rule.pk), {"post": "yes"})
 
-    assert migrate() == ["schedule_missed", "summary"]
+    assert migrate() == ["no_worker", "schedule_missed", "summary"]
+
+
+def test_upgraded_installation_gets_the_rule_for_celery_queues(migrate):
+    for kind in ("incident", "schedule_missed", "summary"):
+        AlertRule.objects.create(name=kind, kind=kind, channel="default")
+
+    assert migrate() == ["incident", "no_worker", "schedule_missed", "summary"]
 
 
 def test_the_variable_adds_the_default_channel_but_replaces_none(monkeypatch):
