@@ -53,6 +53,7 @@ from deadletters.models import (
     RecoveryRun,
     RecoveryStatus,
     RunKind,
+    SourceWorker,
 )
 from deadletters.monitoring.schedules.entries import has_entries
 from deadletters.recovery.progress import format_duration
@@ -108,6 +109,11 @@ _SHORT_CAUSE_LABELS = {
 @register.simple_tag
 def has_schedules() -> bool:
     return bool(load_section("schedules", has_entries).value)
+
+
+@register.simple_tag
+def has_celery_workers() -> bool:
+    return bool(load_section("Celery workers", SourceWorker.objects.exists).value)
 
 
 @register.filter

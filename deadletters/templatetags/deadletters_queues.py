@@ -218,3 +218,10 @@ def lane_chart(lane: Lane) -> dict[str, Any]:
     """Render a bar chart of a lane's attempts per hour. The lower part of each bar shows the failed attempts."""
     totals = [successes + failures for successes, failures in zip(lane.successes, lane.failures, strict=True)]
     return {"all_path": sparkline_path(totals), "failures_path": sparkline_path(lane.failures, max(totals))}
+
+
+@register.inclusion_tag("deadletters/live_queues/_queue_trend.html")
+def queue_trend(trend: Sequence[int | None]) -> dict[str, Any]:
+    """Render a bar chart of a Celery queue's lengths. A time without a sample has no bar."""
+    lengths = [length for length in trend if length is not None]
+    return {"path": sparkline_path([length or 0 for length in trend]), "width": len(trend) * 4, "lengths": lengths}

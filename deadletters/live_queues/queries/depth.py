@@ -45,7 +45,7 @@ Every range lists "paused", because `Depth.paused` counts the messages that a pa
 # - states: the counts by range and state. The CASE must agree with the Python function `with_state`, which explains it.
 #   `oldest_due_at` covers the messages that wait only for one of our workers. They are due and `is_next`, and their
 #   lane is not paused, unavailable or remote. Another service's workers claim a remote lane (`remote_prefix`).
-# - blocked_streams: the blocked streams of the source. The queue name of a perspective is "<source>:<perspective>".
+# - blocked_streams: the streams in which messages wait behind a letter.
 # The final LEFT JOIN returns the number of blocked streams even if there are no messages. `state` is then NULL.
 _DEPTH_SQL = """
 WITH ranges (name, starts_at, ends_before) AS (
@@ -105,10 +105,7 @@ WITH ranges (name, starts_at, ends_before) AS (
            LATERAL (SELECT coalesce(lane, '') IN (SELECT name FROM paused_lanes)) AS p(is_paused)
      GROUP BY 1, 2
 ), blocked_streams AS (
-    SELECT FROM wh_streams
-     WHERE held_by IS NOT NULL AND queue IN (
-           SELECT %(source)s UNION SELECT %(source)s || ':' || perspective_name FROM queues_perspective_subscriptions)
-     LIMIT %(count_cap)s + 1
+    SELECT FROM queues_count_blocked_{table}(%(source)s, %(count_cap)s + 1, 1) WHERE NOT %(due_only)s
 )
 SELECT * FROM (SELECT count(*) AS blocked_streams FROM blocked_streams) blocked LEFT JOIN states ON true
 """
@@ -122,7 +119,8 @@ class Depth:
         counts: The number of messages in each of `STATES`.
         paused: The number of messages that a pause covers, in any state.
         capped: The states whose count is a lower bound, because there were too many messages to examine them all.
-        blocked_streams: The number of blocked streams, up to `COUNT_CAP + 1`.
+        blocked_streams: The number of streams in which messages wait behind a letter, up to `COUNT_CAP + 1`. It is 0
+            for perspectives, whose statuses have their own counts.
         oldest_due_at: The earliest due time of the messages that wait only for a free worker of this project.
     """
 

@@ -16,6 +16,8 @@ from deadletters.base.display.sections import Section, load_section
 from deadletters.base.filters import CursorPage
 from deadletters.live_queues.queries import depth, lanes, pauses, perspectives, streams, workers
 from deadletters.live_queues.queries.usage import list_shown_queues
+from deadletters.monitoring import celery_queues
+from deadletters.monitoring.schedules import status as schedules
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, SOURCES
 from queues.maintenance import stats, stranded
 from queues.models import CircuitState, Destination, SourcePause
@@ -150,6 +152,8 @@ class Facts:
     destinations: Section[Sequence[Destination]]
     missing_routes: Section[list[str]]
     perspectives: Section[perspectives.PerspectiveSummary]
+    celery_sources: Section[list[celery_queues.SourceQueues]]
+    missed_schedule_count: Section[int]
 
     @property
     def live_worker_count(self) -> int:
@@ -166,6 +170,8 @@ class Facts:
             (_("Destinations"), self.destinations),
             (_("Routes"), self.missing_routes),
             (_("Perspectives"), self.perspectives),
+            (_("Celery queues"), self.celery_sources),
+            (_("Schedules"), self.missed_schedule_count),
         ]
         return [(label, section) for label, section in sections if section.error]
 
@@ -178,6 +184,9 @@ def load_summary() -> tuple[Facts, list[Table]]:
     def find_unserved() -> dict[str, str]:
         return {} if all_workers.value is None else lanes.find_unserved_lanes(INBOX, all_workers.value, now=now)
 
+    def count_missed_schedules() -> int:
+        return sum(status.state is schedules.State.MISSED for status in schedules.list_statuses(now))
+
     facts = Facts(
         totals=load_section("queue totals", stats.get_depths),
         pauses=load_section("pauses", partial(pauses.summarize, now)),
@@ -186,6 +195,8 @@ def load_summary() -> tuple[Facts, list[Table]]:
         destinations=load_section("destinations", streams.get_destinations),
         missing_routes=load_section("missing routes", stranded.find_missing_routes),
         perspectives=load_section("perspectives", partial(perspectives.summarize, now)),
+        celery_sources=load_section("Celery queues", partial(celery_queues.list_sources, now=now)),
+        missed_schedule_count=load_section("schedules", count_missed_schedules),
     )
     shown = set(list_shown_queues())
     if any(destination.state != CircuitState.CLOSED for destination in facts.destinations.value or ()):

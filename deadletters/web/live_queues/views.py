@@ -28,6 +28,7 @@ from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.lists import bind_filter_form
 from deadletters.web.common.params import allow_params
+from deadletters.web.live_queues.celery_queues import CeleryTable
 from deadletters.web.live_queues.forms import PAUSE_SCOPES, PauseForm, RetryDestinationForm, UnblockForm
 from deadletters.web.live_queues.summary import count_messages, load_summary
 from queues.core.sources import SOURCES
@@ -39,7 +40,7 @@ from queues.store.controls import database_now
 @require_safe
 @allow_params()
 def overview(request: HttpRequest) -> HttpResponse:
-    """Show the message types, destinations and perspectives, each with its counts and its faults."""
+    """Show the message types, destinations, perspectives and Celery queues, each with its counts and its faults."""
     return _render_overview(request)
 
 
@@ -105,8 +106,12 @@ def _render_overview(
     form.limit_scopes(allowed)
     # Subscriptions that are stored in the database, but that the running code no longer has.
     missing = facts.perspectives.value.missing if facts.perspectives.value else ()
+    celery_tables = [CeleryTable(source) for source in facts.celery_sources.value or ()]
     context = {
         "facts": facts,
+        "celery_tables": celery_tables,
+        "task_count": sum(table.source.length or 0 for table in celery_tables),
+        "unmeasured_count": sum(table.unmeasured_count for table in celery_tables),
         "tables": tables,
         "counts": count_messages(tables),
         "missing": missing,

@@ -19,8 +19,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.query_budget, pytest.mark.django_db]
 
 MAX_QUERIES = 37
 MAX_BYTES = 60_000
-QUERY_OVERRIDES = {"run_detail": 45, "run_preview": 45, "queue_overview": 56, "search": 45}
-"""Pages that include a recovery preview, or that read each of the three queues."""
+QUERY_OVERRIDES = {"run_detail": 45, "run_preview": 45, "queue_overview": 60, "search": 45}
+"""Pages that include a recovery preview, or that read each of the three queues, the Celery queues and the schedules."""
 PAGES = [name for name, rule in ACCESS_RULES.items() if rule.kind == "page" and "get" in rule.methods]
 
 

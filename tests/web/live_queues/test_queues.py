@@ -10,6 +10,7 @@ from deadletters.live_queues.queries import depth, lanes, pauses, streams
 from deadletters.models import OperatorAction
 from queues import send
 from queues.models import Destination, InboxMessage, SourcePause, Stream
+from tests.support.clock import advance
 from tests.support.factories import create_build, create_letter, create_run
 from tests.support.html import HTMX, get_form_data, get_invalid_fields, get_links, get_text, select, select_one
 from tests.support.queued import (
@@ -21,6 +22,7 @@ from tests.support.queued import (
     from_now,
 )
 from tests.support.rows import insert_row
+from tests.support.schedules import sends, start_beat
 from tests.support.urls import get_url
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("woken")]
@@ -112,6 +114,22 @@ def test_sum_of_incomplete_rows_is_a_lower_bound(page, monkeypatch, limits, text
         create_message(scheduled_for=from_now(hours=-1), message_type=name)
 
     assert get_text(page.get("/queues/"), "#queue-counts b") == f"{text} messages"
+
+
+def test_only_streams_in_which_messages_wait_are_counted(page):
+    block_stream(1)
+    assert not select(page.get("/queues/"), ".queue-heading [href$='/streams/']")
+
+    create_message(stream_id=block_stream(2).stream_id)
+    assert get_text(page.get("/queues/"), ".queue-heading [href$='/streams/'] b") == "1"
+
+
+def test_summary_mentions_missed_schedules(page):
+    start_beat({"carts": sends()})
+    assert not select(page.get("/queues/"), "#queue-counts [href$='/schedules/']")
+
+    advance(hours=3)
+    assert get_text(page.get("/queues/"), "#queue-counts [href$='/schedules/']") == "1 scheduled job"
 
 
 def test_summary_warns_until_a_worker_handles_the_due_messages(page):
