@@ -1,5 +1,6 @@
 """Arrange each source's Celery queues for the Queues page."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 from deadletters.monitoring.celery_queues import QueueState, QueueStatus, SourceQueues
@@ -31,3 +32,13 @@ class CeleryTable:
         if self.source.problem:  # One line explains all these queues, so a row adds only an earlier length.
             return not queue.last_length
         return queue.state is QueueState.EMPTY and queue.workers > 0
+
+
+def build_celery_tables(sources: Iterable[SourceQueues]) -> list[CeleryTable]:
+    """Return a table for each source, those with faults first. The others keep their order, however busy they are."""
+
+    def list_faults(source: SourceQueues) -> list[bool]:
+        states = {queue.state for queue in source.queues}
+        return [QueueState.NO_WORKER in states, QueueState.FALLING_BEHIND in states, not source.has_worker]
+
+    return [CeleryTable(source) for source in sorted(sources, key=list_faults, reverse=True)]

@@ -28,7 +28,7 @@ from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.lists import bind_filter_form
 from deadletters.web.common.params import allow_params
-from deadletters.web.live_queues.celery_queues import CeleryTable
+from deadletters.web.live_queues.celery_queues import build_celery_tables
 from deadletters.web.live_queues.forms import PAUSE_SCOPES, PauseForm, RetryDestinationForm, UnblockForm
 from deadletters.web.live_queues.summary import count_messages, load_summary
 from queues.core.sources import SOURCES
@@ -106,7 +106,7 @@ def _render_overview(
     form.limit_scopes(allowed)
     # Subscriptions that are stored in the database, but that the running code no longer has.
     missing = facts.perspectives.value.missing if facts.perspectives.value else ()
-    celery_tables = [CeleryTable(source) for source in facts.celery_sources.value or ()]
+    celery_tables = build_celery_tables(facts.celery_sources.value or ())
     context = {
         "facts": facts,
         "celery_tables": celery_tables,

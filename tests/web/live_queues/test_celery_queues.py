@@ -24,7 +24,7 @@ pytestmark = pytest.mark.django_db
 def read_rows(response, selector="#celery-billing > table"):
     """Return the name, chip, length and workers of each row."""
     cells = (".cell-title", ".chip", "[data-label=Waiting]", "[data-label=Workers]")
-    rows = select(response, f"{selector} tbody tr")
+    rows = select(response, f"{selector} [data-state]")
     return [tuple("".join(map(get_text, select(row, cell))) for cell in cells) for row in rows]
 
 
@@ -69,6 +69,16 @@ def test_sentence_counts_the_tasks_of_all_sources_and_does_not_say_that_nothing_
     assert "No " not in get_text(response, "#queue-counts")
 
 
+def test_source_with_a_fault_comes_first(page, billing):
+    add_worker("accounts", "celery")
+    add_worker("shop", "celery")
+    add_samples("shop", "celery", [26])
+
+    sections = select(page.get("/queues/"), "#celery section")
+
+    assert [section["id"] for section in sections] == ["celery-billing", "celery-accounts", "celery-shop"]
+
+
 def test_sentence_says_that_nothing_waits_only_if_every_queue_is_measured(page):
     add_worker("billing", "celery", "mail")
     add_samples("billing", "celery", [0])
@@ -106,7 +116,7 @@ def test_source_whose_workers_have_gone_shows_the_last_lengths(page):
 
     assert str(QueueProblem.NO_LIVE_WORKER.label) in get_text(response, "[data-not-measured]")
     assert read_rows(response) == [("mail", "", "Unknown", "")]
-    assert "512" in get_text(response, "#celery-billing > table .lane-faults")
+    assert "512" in get_text(response, "#celery-billing > table [data-state] .lane-faults")
 
 
 def test_names_of_queues_and_brokers_are_masked_text(page):
