@@ -167,7 +167,12 @@ def _check_amqp_limits(queue: str, headers: dict[str, Any]) -> None:
 
 
 def create_connection(
-    broker: Celery | str, timeout: float, *, heartbeat_seconds: int = 0, ssl: Mapping[str, Any] | None = None
+    broker: Celery | str,
+    timeout: float,
+    *,
+    heartbeat_seconds: int = 0,
+    ssl: Mapping[str, Any] | None = None,
+    for_read: bool = False,
 ) -> Connection:
     """Return an unopened connection to a broker.
 
@@ -177,12 +182,15 @@ def create_connection(
         timeout: The seconds after which an operation times out.
         heartbeat_seconds: The interval of AMQP heartbeats, or 0 for none.
         ssl: The client library's TLS options for a URL, such as py-amqp's `ca_certs`.
+        for_read: Connect to the app's `broker_read_url` instead of its `broker_write_url`.
     """
     options = {"connect_timeout": timeout, "heartbeat": heartbeat_seconds}
     connection: Connection
     if isinstance(broker, str):
         # Unless `ssl` is set, kombu turns off all verification for rediss://.
         connection = _VerifiedConnection(broker, ssl=dict(ssl) if ssl else "rediss://" in broker.lower(), **options)
+    elif for_read:
+        connection = broker.connection_for_read(**options)
     else:
         connection = broker.connection_for_write(**options)
     timeouts = get_broker_timeouts(timeout).get(connection.transport.driver_type, {})

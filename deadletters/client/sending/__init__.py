@@ -2,7 +2,8 @@
 
 Start with `reporter`, the thread that decides when to send what. It talks to a `Dashboard`. `remote` implements that
 interface over HTTP, with `api` for single requests and `uploads` for batches. `recoveries` publishes recovered tasks.
-`parking` keeps failures in the broker during an outage. `docs/reference/protocol.md` describes the requests.
+`parking` keeps failures in the broker during an outage, and `queue_probe` measures the broker's queues.
+`docs/reference/protocol.md` describes the requests.
 
 Terms:
     Heartbeat: A periodic request with the worker's status. A worker counts as live while its heartbeats arrive.

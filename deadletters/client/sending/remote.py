@@ -103,7 +103,7 @@ class RemoteDashboard:
         self.deliveries: Deliveries | None = None
         self.last_refusal = self.broker_problem = ""
 
-    def send_heartbeat(self, status: Status) -> None:
+    def send_heartbeat(self, status: Status) -> object:
         # Mention the last refusal only while the spool still has refused records.
         problems = [self.last_refusal if status["refused"] else "", self.broker_problem]
         # "follows_pace" tells the dashboard that this worker obeys "heartbeat_seconds" in the response.
@@ -123,6 +123,7 @@ class RemoteDashboard:
             # which would only reorder this worker's records.
             if abs(offset - self.clock_offset) > datetime.now(UTC) - sent_at + CLOCK_TOLERANCE:
                 self.clock_offset = offset
+        return response.get("measure_queues")
 
     def _post_heartbeat(self, status: Status) -> dict[str, Any]:
         """Post a heartbeat, and return the response.

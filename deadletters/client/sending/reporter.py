@@ -31,11 +31,13 @@ from deadletters.client.messaging.messages import MOVES_CHECK
 from deadletters.client.messaging.routes import list_routes
 from deadletters.client.sending.backoff import Backoff
 from deadletters.client.sending.parking import Parking
+from deadletters.client.sending.queue_probe import QueueProbe
 from deadletters.client.sending.recoveries import list_own_destinations
 from deadletters.client.sending.silent_loggers import describe_silent_loggers
 from deadletters.client.sending.unsent import UnsentLog
 from deadletters.client.storage.capture import Capture
 from deadletters.client.storage.spool import URGENT_KINDS, Record
+from deadletters.common.heartbeats import MEASURES_QUEUES
 
 if TYPE_CHECKING:
     from deadletters.client.storage.deliveries import Deliveries
@@ -105,7 +107,8 @@ class Dashboard(Protocol):
     next_upload: float
     """The monotonic time before which no new failures should be sent, so that they arrive in larger batches."""
 
-    def send_heartbeat(self, status: Status) -> None: ...
+    def send_heartbeat(self, status: Status) -> object:
+        """Send a heartbeat. Return the response's `measure_queues`, or None unless this worker should measure them."""
 
     def send_records(self, status: Status, seconds: float) -> bool:
         """Send the spool's waiting records in batches, starting no further batch after `seconds`.
@@ -167,6 +170,7 @@ class Reporter(threading.Thread):
         self.dashboard = dashboard
         self.worker = worker
         self.parking = Parking(capture, dashboard, worker.app)
+        self.probe = QueueProbe(worker.app)
 
         # The content of heartbeats.
         self.brokers = list(dict.fromkeys([*get_broker_addresses(worker.app), *capture.options.broker_aliases]))
@@ -393,7 +397,8 @@ class Reporter(threading.Thread):
     # Heartbeats.
 
     def send_heartbeat_if_due(self, now: float) -> None:
-        if now >= self.next_heartbeat and not self.heartbeat_backoff.seconds_left:
+        is_due = now >= self.next_heartbeat or self.probe.get_samples()
+        if is_due and not self.heartbeat_backoff.seconds_left:
             with self.attempt(self.heartbeat_backoff):
                 self.send_heartbeat()
             self.has_sent_heartbeat = True
@@ -415,12 +420,18 @@ class Reporter(threading.Thread):
     def send_heartbeat(self, *, is_stopped: bool = False) -> None:
         """Send a heartbeat, and schedule the next.
 
-        The heartbeat carries the status and a batch of task counts. A worker that is still running then deletes old
-        crash counts. It also takes over the lost tasks and records that this service has left in other spools.
+        The heartbeat carries the status, a batch of task counts, and the samples of a probe that has ended. A worker
+        that is still running then deletes old crash counts. It also takes over the lost tasks and records that this
+        service has left in other spools.
         """
         self.spool.measure(force=is_stopped)
         self.status = self.build_status(is_stopped=is_stopped)
-        self.dashboard.send_heartbeat(self.status | self.capture.counter.get_batch())
+        heartbeat = self.status | self.capture.counter.get_batch()
+        if samples := self.probe.get_samples():
+            heartbeat["queue_lengths"] = samples
+        requested_queues = self.dashboard.send_heartbeat(heartbeat)
+        if samples or requested_queues:  # Any other heartbeat leaves a running probe alone.
+            self.probe.start(requested_queues)
         self.capture.counter.confirm_batch()
         self.spool.mark_dropped_as_reported()
 
@@ -469,8 +480,8 @@ class Reporter(threading.Thread):
             "is_stopped": is_stopped,
             "has_broker": not self.was_broker_lost,
             # What this worker supports: it checks a recovery's arguments against the task's signature, moves them only
-            # if an operator agrees, and has the test task of the `check` command.
-            "checks": ["signature", MOVES_CHECK, check_task.NAME],
+            # if an operator agrees, has the test task of the `check` command, and measures queues.
+            "checks": ["signature", MOVES_CHECK, check_task.NAME, MEASURES_QUEUES],
             "logged_errors": dict(self.capture.options.logged_errors),
         }
 

@@ -4,6 +4,7 @@
   HTTP.
 - `task_messages`, `broker_tasks` and `calls` read Celery's message formats.
 - `heartbeats` and `task_counts` store what workers report about themselves. `workers` and `task_queues` query it.
+- `queue_coverage` lists a source's queues, and `queue_probes` has its workers measure them.
 - `running` detects crashed workers. `reception` and `reachability` rule out an outage of the dashboard itself.
 
 Terms:

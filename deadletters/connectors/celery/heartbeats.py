@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from datetime import timedelta
 from hashlib import sha256
 from itertools import islice
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from django.db import transaction
@@ -26,6 +26,7 @@ from deadletters.client import logged_errors
 from deadletters.client.messaging.routes import MAX_ROUTES
 from deadletters.common.heartbeats import DEFAULT_VISIBILITY_TIMEOUTS, DESCRIPTION_FIELDS
 from deadletters.common.text import escape_controls, excerpt
+from deadletters.connectors.celery.queue_probes import IS_PROBE_DUE_SQL
 from deadletters.connectors.celery.task_counts import add_counts
 from deadletters.connectors.importing.matching import MAX_TYPE_LENGTH
 from deadletters.connectors.importing.records import MAX_WARNINGS
@@ -35,7 +36,7 @@ from deadletters.models import Poller, SourceWorker, TaskDelivery
 from deadletters.models.reception import HEARD_UNTIL
 from deadletters.models.sources import WORKER_TIMEOUT
 from queues.conf import conf
-from queues.db import execute, fetch_value
+from queues.db import execute, fetch_all, fetch_value
 from queues.masking.text import mask_and_truncate, mask_tokens
 
 MAX_GONE_WORKERS = 1_000
@@ -61,6 +62,19 @@ _MAX_SEQUENCE = 10**15
 
 class TooManyWorkers(Exception):
     """A new or changed worker would take its source beyond `MAX_WORKERS` or `MAX_QUEUE_BYTES`."""
+
+
+class SavedHeartbeat(NamedTuple):
+    """The result of `save_heartbeat`.
+
+    Attributes:
+        description_id: The value that the worker can send next time. None if the heartbeat has neither a description
+            nor a matching `description_id`. A heartbeat whose `description_id` does not match is not saved.
+        is_probe_due: The worker could measure its broker's queues, and no worker has done so recently.
+    """
+
+    description_id: str | None
+    is_probe_due: bool = False
 
 
 def _clean(text: str, limit: int = 1_000) -> str:
@@ -102,16 +116,17 @@ _STATE_FIELDS = ("spooled", "refused", "dropped", "warnings", "is_stopped")
 # - "IS NOT FALSE" also matches a NULL `digest`, from a heartbeat with neither a description nor a `description_id`.
 # - It returns the last stored `counts_sequence`, or -1 if there is none. It returns no row if the worker is new or its
 #   description has changed.
-_UPDATE_SQL = """
-UPDATE deadletters_source_workers
+# - It also tests whether a probe is due, which saves most heartbeats a further statement.
+_UPDATE_SQL = f"""
+UPDATE deadletters_source_workers w
    SET spooled = coalesce(%(spooled)s, spooled), refused = coalesce(%(refused)s, refused),
        dropped = coalesce(%(dropped)s, dropped), warnings = coalesce(%(warnings)s::text[], warnings),
        is_stopped = coalesce(%(is_stopped)s, is_stopped), last_seen_at = statement_timestamp(),
        connected_since = CASE WHEN last_seen_at + heartbeat_delay < statement_timestamp() - %(max_gap)s
                               THEN statement_timestamp() ELSE connected_since END
  WHERE source = %(source)s AND worker_id = %(worker_id)s AND (description_digest = %(digest)s) IS NOT FALSE
-RETURNING coalesce(counts_sequence, -1)
-"""
+RETURNING coalesce(counts_sequence, -1) AS last_sequence, {IS_PROBE_DUE_SQL} AS is_probe_due
+"""  # noqa: S608 - built from constants
 # Tests whether a source exceeds `MAX_WORKERS` or `MAX_QUEUE_BYTES`. Workers that are gone do not count.
 _IS_FULL_SQL = """
 SELECT count(*) > %s OR sum(octet_length(array_to_string(destinations, '')) + 32 * cardinality(destinations)) > %s
@@ -126,7 +141,9 @@ def clean_status(status: Mapping[str, Any]) -> dict[str, Any]:
 
 
 @transaction.atomic(savepoint=False)
-def save_heartbeat(source: str, *, worker_id: UUID, max_gap: timedelta = WORKER_TIMEOUT, **status: Any) -> str | None:
+def save_heartbeat(
+    source: str, *, worker_id: UUID, max_gap: timedelta = WORKER_TIMEOUT, **status: Any
+) -> SavedHeartbeat:
     """Store a heartbeat: create or update the worker's row, and add the heartbeat's task counts to the totals.
 
     Args:
@@ -136,10 +153,6 @@ def save_heartbeat(source: str, *, worker_id: UUID, max_gap: timedelta = WORKER_
             `connected_since` is reset to now.
         status: The other fields of the heartbeat. The fields that rarely change (`DESCRIPTION_FIELDS`) are the
             worker's *description*. A worker can send the description's hash, `description_id`, instead.
-
-    Returns:
-        The `description_id` that the worker can send next time. None if the heartbeat has neither a description nor
-        a matching `description_id`. A heartbeat whose `description_id` does not match is not saved.
 
     Raises:
         TooManyWorkers: The source has reached its limit of workers or queue names, so the heartbeat was not saved.
@@ -153,30 +166,32 @@ def save_heartbeat(source: str, *, worker_id: UUID, max_gap: timedelta = WORKER_
     params |= clean_status({name: status[name] for name in _STATE_FIELDS if name in status}) | {"digest": digest}
 
     # This locks the row. If a heartbeat arrives twice, the second copy waits here, and so cannot add its counts again.
-    last_sequence = fetch_value(_UPDATE_SQL, params)
-    if last_sequence is None:  # The worker is new, or its description has changed.
+    rows = fetch_all(_UPDATE_SQL, params)
+    if not rows:  # The worker is new, or its description has changed.
         if description_id and not description:  # The hash is unknown, so the worker must send its description.
-            return None
+            return SavedHeartbeat(None)
         values = _get_defaults(description) | clean_status(description) | {"description_digest": digest or ""}
         worker, is_new = SourceWorker.objects.defer("routes").update_or_create(
             values, source=source, worker_id=worker_id
         )
-        last_sequence = fetch_value(_UPDATE_SQL, params)
+        rows = fetch_all(_UPDATE_SQL, params)
         _check_size(source)
         if is_new and worker.pk % PRUNE_EVERY == 0:
             _prune_workers()
 
+    (row,) = rows
+    saved = SavedHeartbeat(description_id, row.is_probe_due and status.get("has_broker", True))
     if "counts_sequence" not in status:
-        return description_id
+        return saved
     sequence = min(max(status["counts_sequence"], 0), _MAX_SEQUENCE)
-    if sequence > last_sequence:
+    if sequence > row.last_sequence:
         execute(_SEQUENCE_SQL, [sequence, source, worker_id])
         if counts := status.get("task_counts"):
             # `counts_age` is the age of the counts in seconds. If the worker does not report it, assume
             # `WORKER_TIMEOUT`.
             age = max(status.get("counts_age", WORKER_TIMEOUT.seconds), 0) + TRANSIT_SECONDS
             add_counts(source, counts, age)
-    return description_id
+    return saved
 
 
 def _check_size(source: str) -> None:

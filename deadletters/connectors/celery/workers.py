@@ -18,7 +18,7 @@ from django.db.models.lookups import Exact
 from deadletters.common.heartbeats import TEMPORARY_SPOOL
 from deadletters.connectors.base import Connector
 from deadletters.connectors.celery.task_queues import WorkerConnector
-from deadletters.models import Reception, SourceWorker
+from deadletters.models import CeleryQueue, Reception, SourceWorker
 from deadletters.models.sources import IS_LIVE
 
 RETENTION = timedelta(days=7)
@@ -124,9 +124,10 @@ def summarize_workers() -> Mapping[str, WorkerSummary]:
 
 
 def delete_old_workers() -> None:
-    """Delete the workers that have sent no heartbeat for `RETENTION`.
+    """Delete the workers that have sent no heartbeat for `RETENTION`, and the queues that no worker has used since.
 
     Each source keeps its most recent worker, whose row shows since when the source has been silent.
     """
     last = SourceWorker.objects.order_by("source", "-last_seen_at").distinct("source").values("pk")
     SourceWorker.objects.filter(last_seen_at__lt=Now() - RETENTION).exclude(pk__in=last).delete()
+    CeleryQueue.objects.filter(covered_at__lt=Now() - RETENTION).delete()

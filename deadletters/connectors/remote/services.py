@@ -23,6 +23,7 @@ from deadletters.connectors.registry import find_name_problem, get_connectors
 from deadletters.connectors.remote import claims
 from deadletters.connectors.remote.tokens import issue_token
 from deadletters.models import (
+    CeleryQueue,
     ConnectorState,
     PolicyMode,
     Reception,
@@ -58,6 +59,7 @@ def add_source(*, user: Any, name: str, reason: str = "") -> str:
         raise field_error("name", _("belongs to another source"), code="unique")
     # The workers and errors of an earlier connector with this name say nothing about the new source.
     SourceWorker.objects.filter(source=name).delete()
+    CeleryQueue.objects.filter(source=name).delete()
     TaskCount.objects.filter(source=name).delete()
     TaskDelivery.objects.filter(source=name).delete()
     ConnectorState.objects.filter(name=name).update(last_error="", last_error_at=None, warnings={})
@@ -122,9 +124,10 @@ def remove_source(*, user: Any, name: str, reason: str = "") -> None:
     _lock(name).delete()
     # With the source deleted, its waiting recoveries count as abandoned.
     claims.end_abandoned(MAX_ENDED_RECOVERIES)
-    # Delete the records about the source's workers: reachability, heartbeats, task statistics and running tasks.
+    # Delete the records about the source's workers: reachability, heartbeats, queues, task counts and running tasks.
     Reception.objects.filter(source=name).delete()
     SourceWorker.objects.filter(source=name).delete()
+    CeleryQueue.objects.filter(source=name).delete()
     TaskCount.objects.filter(source=name).delete()
     TaskDelivery.objects.filter(source=name).delete()
     # If the source has imported any failure, keep the row that counts them.

@@ -54,6 +54,7 @@ from deadletters.base.timeouts import is_timeout, statement_timeout
 from deadletters.conf import conf
 from deadletters.connectors.celery import reception
 from deadletters.connectors.celery.heartbeats import TooManyWorkers, save_heartbeat
+from deadletters.connectors.celery.queue_probes import exchange_samples
 from deadletters.connectors.celery.task_counts import COUNT_FIELDS
 from deadletters.connectors.celery.task_queues import describe_check
 from deadletters.connectors.importing.records import ENDED_STATES, read_fields, read_uuid
@@ -81,6 +82,7 @@ _STATUS_FIELDS: Mapping[str, type] = {
     "routes": dict,
     "logged_errors": dict,
     "task_counts": dict,
+    "queue_lengths": dict,
     "follows_pace": bool,
     "is_stopped": bool,
     "has_broker": bool,
@@ -256,6 +258,11 @@ class ClaimResult(serializers.Serializer):
     is_poller = BooleanField(help_text="If false, the worker can wait until a heartbeat tells it to claim.")
 
 
+class QueueToMeasure(serializers.Serializer):
+    name = CharField()
+    is_consumed = BooleanField(help_text="A live worker consumes the queue, so it exists.")
+
+
 class Heartbeat(serializers.Serializer):
     worker_id = UUIDField()
     name = CharField(required=False)
@@ -274,6 +281,7 @@ class Heartbeat(serializers.Serializer):
     counts_age = IntegerField(required=False, help_text="The seconds since the oldest outcome in the counts.")
     logged_errors = DictField(child=CharField(), required=False, help_text="The worker's option of that name.")
     checks = ListField(child=CharField(), required=False, help_text="The checks that the worker supports.")
+    queue_lengths = DictField(child=DictField(), required=False, help_text="The sample of each of `measure_queues`.")
     follows_pace = BooleanField(required=False, help_text="The worker reads `heartbeat_seconds`.")
     is_stopped = BooleanField(required=False)
     has_broker = BooleanField(default=True, help_text="If false, the worker is not told to claim.")
@@ -287,6 +295,7 @@ class HeartbeatResult(serializers.Serializer):
     should_claim = BooleanField()
     heartbeat_seconds = IntegerField(help_text="The longest time until the next heartbeat.")
     description_id = CharField(allow_null=True, help_text="If it is not the one that was sent, send all fields again.")
+    measure_queues = QueueToMeasure(many=True, required=False, help_text="Only for the worker that should measure.")
 
 
 class Check(serializers.Serializer):
@@ -381,19 +390,21 @@ class Heartbeats(WorkerEndpoint):
         status = _parse(body, ("worker_id",), _STATUS_FIELDS)
         throttle.charge(source, status["worker_id"], "heartbeats")
         with statement_timeout(conf().page_timeout_seconds):
-            description_id = save_heartbeat(source, max_gap=pace.get_max_gap(), **status)
+            saved = save_heartbeat(source, max_gap=pace.get_max_gap(), **status)
             should_claim, interval = pace.set_pace(
                 source,
                 status["worker_id"],
                 has_broker=status.get("has_broker", True),
                 follows_pace=status.get("follows_pace", False),
             )
+        queues = exchange_samples(source, status["worker_id"], status.get("queue_lengths"), is_due=saved.is_probe_due)
         return {
             "source": source,
             "time": timezone.now().isoformat(),
             "should_claim": should_claim,
             "heartbeat_seconds": interval.seconds,
-            "description_id": description_id,
+            "description_id": saved.description_id,
+            **({"measure_queues": queues} if queues else {}),
         }
 
 
