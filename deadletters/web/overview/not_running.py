@@ -3,6 +3,7 @@
 In every function, `source` is the stored name of the only source to report on, or None for all sources.
 """
 
+from collections import defaultdict
 from collections.abc import Sequence
 from datetime import datetime
 from functools import partial
@@ -10,7 +11,7 @@ from typing import NamedTuple
 
 from django.urls import reverse
 from django.utils.translation import gettext as _
-from django.utils.translation import ngettext
+from django.utils.translation import ngettext, ngettext_lazy
 
 from deadletters.base.display.sections import load_section
 from deadletters.base.labels import display_name
@@ -25,6 +26,24 @@ from queues.core.sources import SOURCES
 
 CAUSES = ("sources", "no_worker", "missed", "unsent", "falling_behind", "blocked", "unchecked")
 """The order of the notice's lines, worst first. "unchecked" is a check that failed, which is no proof of health."""
+
+_QUEUE_TEXTS = {
+    "no_worker": ngettext_lazy(
+        "%(count)s task waits in %(queues)s without a worker.",
+        "%(count)s tasks wait in %(queues)s without a worker.",
+        "tasks",
+    ),
+    "falling_behind": ngettext_lazy(
+        "%(count)s task waits in %(queues)s, whose workers are falling behind.",
+        "%(count)s tasks wait in %(queues)s, whose workers are falling behind.",
+        "tasks",
+    ),
+    "unchecked": ngettext_lazy(
+        "Could not measure %(queues)s, where %(count)s task was waiting without a worker.",
+        "Could not measure %(queues)s, where %(count)s tasks were waiting without a worker.",
+        "tasks",
+    ),
+}
 
 
 class Line(NamedTuple):
@@ -78,34 +97,26 @@ def _check_sources(_now: datetime, source: str | None) -> list[_Finding]:
 
 
 def _check_queues(now: datetime, source: str | None) -> list[_Finding]:
-    sources = celery_queues.list_sources([source] if source else None, now=now)
-    queues = [queue for each in sources for queue in each.queues]
-    findings = []
-    if unserved := [queue for queue in queues if queue.state is QueueState.NO_WORKER]:
-        findings.append(_describe_queues("no_worker", _("No worker consumes %(queues)s."), unserved))
-    if behind := [queue for queue in queues if queue.state is QueueState.FALLING_BEHIND]:
-        findings.append(_describe_queues("falling_behind", _("Workers are falling behind on %(queues)s."), behind))
-    # A queue without a worker must not look repaired because its probe has begun to fail.
-    if unmeasured := [queue for queue in queues if _was_left_waiting(queue)]:
-        text = _("Could not measure %(queues)s, where tasks were waiting without a worker.")
-        findings.append(_describe_queues("unchecked", text, unmeasured))
-    return findings
+    by_cause = defaultdict(list)
+    for source_queues in celery_queues.list_sources([source] if source else None, now=now):
+        for queue in source_queues.queues:
+            if queue.state in (QueueState.NO_WORKER, QueueState.FALLING_BEHIND):
+                by_cause[queue.state.value].append(queue)
+            # A queue without a worker must not look repaired because its probe has begun to fail.
+            elif queue.problem not in (None, QueueProblem.NO_LIVE_WORKER) and queue.last_length and not queue.workers:
+                by_cause["unchecked"].append(queue)
+    return [_describe_queues(cause, queues) for cause, queues in by_cause.items()]
 
 
-def _was_left_waiting(queue: QueueStatus) -> bool:
-    return queue.problem not in (None, QueueProblem.NO_LIVE_WORKER) and bool(queue.last_length) and not queue.workers
-
-
-def _describe_queues(cause: str, sentence: str, queues: Sequence[QueueStatus]) -> _Finding:
-    """Fill in the `queues` of a sentence, add the number of waiting tasks, and link to the longest queue's source."""
+def _describe_queues(cause: str, queues: Sequence[QueueStatus]) -> _Finding:
+    """Add up the tasks of these queues. Name the longest queue, and link to its source."""
+    tasks = sum(queue.last_length or 0 for queue in queues)
     longest = max(queues, key=lambda queue: queue.last_length or 0)
     name = f"{display_name(longest.name)} ({display_name(longest.source)})"
     if others := len(queues) - 1:
         phrase = ngettext("%(name)s and %(count)s other queue", "%(name)s and %(count)s other queues", others)
         name = phrase % {"name": name, "count": f"{others:,}"}
-    text = sentence % {"queues": name}
-    if tasks := sum(queue.length or 0 for queue in queues):
-        text += " " + ngettext("%(count)s task waits.", "%(count)s tasks wait.", tasks) % {"count": f"{tasks:,}"}
+    text = _QUEUE_TEXTS[cause] % {"tasks": tasks, "count": f"{tasks:,}", "queues": name}
     return _Finding(cause, text, f"#celery-{longest.source}")
 
 
