@@ -49,10 +49,9 @@ class DeadLettersConfig(AppConfig):
 
 
 def _report_schedules(sender: Service, **_: Any) -> None:
-    from deadletters.monitoring.schedules import entries  # Only beat needs it at its start.
-    from queues.workers.schedule import uses_rows
+    from deadletters.monitoring.schedules.beat import BeatRecorder  # Only beat needs it.
 
-    entries.report_in_background(sender.app, uses_rows=uses_rows(sender.scheduler))
+    BeatRecorder(sender).start()
 
 
 def _withdraw_returned(**arguments: Any) -> None:

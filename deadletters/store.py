@@ -21,6 +21,7 @@ from django.db.models.functions import Left
 from deadletters.base import wakeups
 from deadletters.base.timeouts import statement_timeout
 from deadletters.common.failures.failure import Subject
+from deadletters.common.scheduled_runs import RunEvent
 from deadletters.common.tokens import format_token
 from deadletters.connectors.celery import task_counts
 from deadletters.connectors.importing.evidence import settle_awaited
@@ -28,7 +29,7 @@ from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.transport import find_token_secrets, load_letters
 from deadletters.contents.payloads.page_errors import hide_in_message_errors
 from deadletters.contents.payloads.secrets import load_letter_secrets, load_message_secrets, remember_secrets
-from deadletters.lifecycle import creation
+from deadletters.lifecycle import creation, schedules
 from deadletters.lifecycle.decisions import decide
 from deadletters.lifecycle.pauses import recoveries_returned
 from deadletters.lifecycle.transitions import withdraw_cancelled
@@ -144,6 +145,10 @@ class Store:
         """Store how many messages of each type have succeeded or failed in the last `age` seconds."""
         with statement_timeout(COUNTS_TIMEOUT_SECONDS):
             task_counts.add_counts(source, counts, age)
+
+    def record_runs(self, events: Sequence[RunEvent]) -> None:
+        """Store the steps of scheduled messages on their beat entries."""
+        schedules.record_quickly(events)
 
     def settle_late_publish(self, message: MessageIdentity) -> None:
         """Record that a publish has succeeded after its outbox message had already become a dead letter.

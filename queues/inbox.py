@@ -13,6 +13,7 @@ from asgiref.sync import sync_to_async
 from django.conf import settings
 
 from deadletters.common.request_ids import is_request_id
+from deadletters.common.scheduled_runs import RUNS_KEY, Run
 from deadletters.common.text import is_storable_text
 from queues.conf import conf, get_json_encoder
 from queues.core import calling, hooks, tracing
@@ -236,12 +237,18 @@ def cancel(message_id: UUID | str | Receipt) -> bool:
 
 
 def build_row(
-    message: NewMessage, *, keep_bytes: bool = False, is_periodic: bool = False, unset: str = ""
+    message: NewMessage,
+    *,
+    keep_bytes: bool = False,
+    is_periodic: bool = False,
+    runs: Sequence[Run] = (),
+    unset: str = "",
 ) -> MessageRow:
     """Validate a message and convert it to the column values of its row. Nothing is stored yet.
 
     With `keep_bytes`, the row also has the payload's exact JSON bytes, because jsonb does not keep the order of keys.
-    `is_periodic` marks the message of a schedule. `unset` lists the unset fields of a payload from another service.
+    `is_periodic` marks the message of a schedule, and `runs` names its entry. `unset` lists the unset fields of a
+    payload from another service.
 
     Raises:
         InvalidMessage: The message cannot be stored.
@@ -263,6 +270,8 @@ def build_row(
         metadata["parameters"] = message.parameters
     if is_periodic:
         metadata["is_periodic"] = True
+    if runs:
+        metadata[RUNS_KEY] = [run.as_json() for run in runs]
     if encoded.unset or unset:
         metadata["unset"] = encoded.unset or unset
     return MessageRow(

@@ -22,6 +22,8 @@ from celery.signals import celeryd_after_setup, task_postrun, worker_process_ini
 from django.db import Error, close_old_connections
 from django.db.models import Exists, Q
 
+from deadletters.common.failures.tracebacks import format_summary
+from deadletters.common.scheduled_runs import SEND_TASK, Run, Step, clean_name, read_header
 from queues import inbox
 from queues.conf import classifiers, conf, dead_letter_store
 from queues.core.messages import NewMessage, as_uuid
@@ -43,7 +45,7 @@ from queues.masking.text import get_rules_version
 from queues.models import CounterDelta
 from queues.perspectives import subscriptions
 from queues.setup import readiness
-from queues.store import counters, partitions
+from queues.store import counters, partitions, scheduled_runs
 from queues.workers import heartbeat, schedule, shared_state, wakeups
 from queues.workers.connections import connect_for_short_queries
 
@@ -127,9 +129,24 @@ def run_due(task: Task) -> None:
     poller.poll_or_merge(task)
 
 
+def _find_runs(task: Task) -> list[Run]:
+    """Return the run of a beat entry that the current `send` task is, as a list of at most one."""
+    request = task.request
+    header = read_header(vars(request) | (request.headers or {}), task.name, request.id)
+    run = header.get_run(task.name, request.id) if header else None
+    return [run] if run and run.task == task.name else []
+
+
+def _record_send_failure(task: Task, error: BaseException, *_: Any) -> None:
+    """Record the failure on the task's entry, because the task gets a letter only if Celery's tasks are captured."""
+    scheduled_runs.add(_find_runs(task), Step.FAILED, error=format_summary(error))
+    scheduled_runs.save()
+
+
 @shared_task(
-    name="queues.send",
+    name=SEND_TASK,
     bind=True,
+    on_failure=_record_send_failure,
     typing=False,  # Otherwise beat would refuse wrong arguments, and only its own log would show that.
     autoretry_for=(Error,),
     default_retry_delay=SEND_RETRY_DELAY_SECONDS,
@@ -150,7 +167,10 @@ def send(task: Task, message_type: str, payload: Any, stream: str | None = None)
     if task_id:  # A task's ID can be any text.
         message_id = as_uuid(str(task_id)) or uuid5(NAMESPACE_URL, f"queues.send/{task_id}")
     message = NewMessage(type=message_type, payload=payload, stream=stream, id=message_id)
-    inbox.send_rows([inbox.build_row(message, is_periodic=True)])
+    runs = [run._replace(message_type=clean_name(message_type)) for run in _find_runs(task)]
+    inbox.send_rows([inbox.build_row(message, is_periodic=True, runs=runs)])
+    scheduled_runs.add(runs, Step.QUEUED)
+    scheduled_runs.save()
 
 
 @celeryd_after_setup.connect

@@ -7,14 +7,16 @@ import json
 from collections.abc import Collection
 from datetime import datetime
 
+from deadletters.base.timeouts import statement_timeout
 from deadletters.client.messaging.messages import PERIODIC_HEADER
-from deadletters.common.scheduled_runs import RUN_HEADER, Run, RunEvent, clean_name
+from deadletters.common.scheduled_runs import RUN_HEADER, Run, RunEvent, RunHeader, clean_name
 from deadletters.common.text import escape_controls
 from deadletters.models import Schedule
 from queues.db import execute
 from queues.masking.text import mask_and_truncate
 
 MAX_ERROR_LENGTH = 1_000
+TIMEOUT_SECONDS = 2
 
 
 def create_run(schedule: Schedule, sent_at: datetime) -> Run:
@@ -23,11 +25,11 @@ def create_run(schedule: Schedule, sent_at: datetime) -> Run:
 
 def build_headers(run: Run, task_id: str) -> dict[str, str]:
     """Return the headers with which the task `task_id` counts as `run`, as if beat had sent it."""
-    return {RUN_HEADER: run.as_header(task_id), PERIODIC_HEADER: task_id}
+    return {RUN_HEADER: RunHeader(run, task_id).encode(), PERIODIC_HEADER: task_id}
 
 
 def record(events: Collection[RunEvent]) -> None:
-    """Store events in one query. Their order does not matter, and an event for an unknown entry is ignored."""
+    """Store events in one query. Their order does not matter."""
     rows = [
         {
             **event.run.as_json(),
@@ -40,3 +42,9 @@ def record(events: Collection[RunEvent]) -> None:
     ]
     if rows:
         execute("SELECT deadletters_record_runs(%s)", [json.dumps(rows)])
+
+
+def record_quickly(events: Collection[RunEvent]) -> None:
+    """Call `record` with a short timeout, for a thread that must also send heartbeats or renew leases."""
+    with statement_timeout(TIMEOUT_SECONDS):
+        record(events)

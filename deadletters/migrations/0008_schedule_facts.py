@@ -4,7 +4,7 @@ from django.db.models.lookups import IsNull
 
 RUNS = models.Func(template="coalesce(origin -> 'schedules', metadata -> 'schedules')", output_field=models.JSONField())
 TEXTS = ("app", "digest", "sent_queue", "failure_error")
-FLAGS = ("has_current_beat", "has_current_workers", "is_send_failure")
+FLAGS = ("has_current_beat", "has_current_workers", "is_send_failure", "is_placeholder")
 TIMES = (
     "reported_at",
     "sent_at",

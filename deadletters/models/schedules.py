@@ -29,6 +29,8 @@ class Schedule(models.Model):
         source: The source of the job's letters. Empty until a capturing worker has registered the task.
         queue: The Celery queue to which beat sends the task. Empty for the task's route, and None if it is unknown.
         is_reported: Beat has reported the entry. Otherwise it is a row of django-celery-beat.
+        is_placeholder: A run has named an entry that is not stored yet. The row keeps the run's facts for a few
+            minutes, in case the entry is new. It is not an entry, and is never listed.
         reported_at: When beat last reported the entry. A running beat repeats its report every few minutes.
         digest: A keyed digest of a reported entry's call, or "". See `monitoring.schedules.calls`.
         has_current_beat: Beat's version names the entry in its tasks.
@@ -58,6 +60,7 @@ class Schedule(models.Model):
     queue = models.TextField(null=True, default="")
     is_enabled = models.BooleanField(default=True)
     is_reported = models.BooleanField(default=False)
+    is_placeholder = models.BooleanField(default=False, db_default=False)
     reported_at = models.DateTimeField(null=True)
     digest = models.TextField(default="", db_default="")
     has_current_beat = models.BooleanField(default=False, db_default=False)

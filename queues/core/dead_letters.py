@@ -16,6 +16,7 @@ from typing import Any, NamedTuple, Protocol
 from uuid import UUID
 
 from deadletters.common.failures.failure import Failure
+from deadletters.common.scheduled_runs import RunEvent
 from queues.core.hooks import StoredBody
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind
 
@@ -167,6 +168,9 @@ class DeadLetterStore(Protocol):
                 "logged_error", "failed", "failed_attempts", "timed_attempts" and "duration_ms".
             age: How many seconds ago the counting began.
         """
+
+    def record_runs(self, events: Sequence[RunEvent]) -> None:
+        """Store the steps of the messages that Celery beat has sent, all or none. This method is optional."""
 
     def settle_late_publish(self, message: MessageIdentity) -> None:
         """Record that an outbox message was published after its drainer had lost the lease on it.

@@ -12,6 +12,7 @@ from datetime import timedelta
 from functools import partial
 
 from deadletters.common.failures.failure import Failure
+from deadletters.common.scheduled_runs import RUNS_KEY, read_runs
 from queues import hooks, outbox, perspectives
 from queues.conf import conf, dead_letter_store
 from queues.core import tracing, tuning
@@ -274,6 +275,8 @@ def _build_message(delivery: Delivery, body: Body, message_type: str) -> Message
     row = delivery.row
     limits = conf().payload_limits()
     metadata = read_metadata(body.metadata, limits.max_depth)
+    if RUNS_KEY in metadata and not delivery.runs:  # Coalescing may have added runs since the body was loaded.
+        delivery.runs = read_runs(metadata[RUNS_KEY])
     return Message(
         id=body.event_id or row.message_id,
         type=message_type,

@@ -7,11 +7,20 @@ CREATE FUNCTION queues_compared_headers(p_metadata jsonb, p_ignored text) RETURN
                 ELSE p_metadata -> 'headers' END
 $$;
 
+-- Returns the runs of beat entries that an inbox message stands for, or NULL. The function is volatile, so that it sees
+-- the changes that queues_coalesce has made in the same statement.
+CREATE FUNCTION queues_get_runs(p_message uuid) RETURNS jsonb LANGUAGE plpgsql VOLATILE{{by_key}} AS $$
+BEGIN
+    RETURN (SELECT w.metadata -> 'schedules' FROM wh_inbox w WHERE w.message_id = p_message);
+END $$;
+
 -- Deletes the messages directly behind p_message in its stream that have the same type, payload, unset fields and
 -- headers. Returns their number, which is 0 if the stream is no longer leased with p_token.
 --
 -- A message that is not due yet is deleted only if it was sent with no longer a delay than p_message. So a debounced
 -- burst is merged, but a message for tomorrow still runs tomorrow.
+--
+-- p_message takes over the newest run of each beat entry among them, so that its outcome counts for all those entries.
 --
 -- The caller must commit before it calls the handler of p_message. Each deleted message has been committed by then, so
 -- the handler sees the data of its sender. A message that commits later stays, and gets a later run.
@@ -33,6 +42,7 @@ DECLARE
     v_blocking_letter uuid;
     v_candidate uuid;
     v_superseded uuid[] := '{}';
+    v_runs jsonb;
 BEGIN
     SELECT * INTO v_first FROM wh_inbox w WHERE w.message_id = p_message;
     SELECT s.held_by INTO v_blocking_letter FROM wh_streams s
@@ -68,7 +78,19 @@ BEGIN
         RETURN 0;
     END IF;
 
-    DELETE FROM wh_inbox w WHERE w.message_id = ANY (v_superseded);
+    WITH deleted AS (
+        DELETE FROM wh_inbox w WHERE w.message_id = ANY (v_superseded) RETURNING w.metadata -> 'schedules' AS runs
+    )
+    SELECT jsonb_agg(runs) FILTER (WHERE runs IS NOT NULL) INTO v_runs FROM deleted;
+    IF v_runs IS NOT NULL AND jsonb_typeof(v_first.metadata) = 'object' THEN
+        -- Each sent_at is in UTC and has the same length, so its text sorts as the time does.
+        UPDATE wh_inbox w SET metadata = w.metadata || jsonb_build_object('schedules', ARRAY(
+               SELECT DISTINCT ON (run - 'sent_at') run
+                 FROM jsonb_path_query(v_runs || jsonb_build_array(w.metadata -> 'schedules'),
+                                       '$[*][*] ? (@.type() == "object")') AS run
+                ORDER BY run - 'sent_at', (run ->> 'sent_at') COLLATE "C" DESC))
+         WHERE w.message_id = p_message;
+    END IF;
     IF p_is_logged THEN
         PERFORM queues_append_delivery_log(jsonb_agg(entry))
            FROM (SELECT 'wh_inbox' AS source, id AS message_id, v_first.message_type AS message_type, 0 AS attempt,

@@ -73,6 +73,7 @@ from deadletters.common.failures.warnings import (
     WarningCode,
 )
 from deadletters.common.log_records import RecordFactory
+from deadletters.common.scheduled_runs import RUN_HEADER, RunHeader
 from deadletters.common.tokens import TOKEN_HEADER
 
 WORK_DONE_WARNING = LetterWarning(
@@ -123,6 +124,7 @@ class Outcome:
         retry_at: When the retry of a recovered task is due.
         retry_error: A summary of the error that caused that retry.
         logged_warning: The first warning or error that a recovered or redelivered task logged before it returned.
+        is_replaced: `state` is RETRY because the task has called `Task.replace()`.
     """
 
     state: str
@@ -135,6 +137,7 @@ class Outcome:
     retry_at: datetime | None = None
     retry_error: str = field(default="", repr=False)
     logged_warning: str = ""
+    is_replaced: bool = False
 
     @classmethod
     def from_error(cls, error: BaseException, *warnings: LetterWarning) -> Outcome:
@@ -167,6 +170,7 @@ class Attempt:
         slot: The position of the task's entry in the journal, where the marks are written.
         follows_delivery: The broker has delivered the task before, perhaps to a worker that crashed.
         is_periodic: Celery beat has sent the task.
+        run_header: The header that names the scheduled run which the task is, or leads to.
         outcome: How the attempt ended, or None until that is known.
         published: The messages with the task's own name that the attempt has published, as {task ID: `retries`}.
         retry_warnings: The letter warnings from this attempt and earlier ones, which are passed on to a retry.
@@ -186,6 +190,7 @@ class Attempt:
     slot: journal.Slot | None = None
     follows_delivery: bool = False
     is_periodic: bool = False
+    run_header: RunHeader | None = None
     outcome: Outcome | None = None
     published: dict[str, Any] = field(default_factory=dict)
     retry_warnings: set[LetterWarning] = field(default_factory=set)
@@ -401,15 +406,25 @@ def _pass_on_token(sender: str, headers: dict[str, Any], body: Any, **_: Any) ->
 
 @log_hook_errors
 def _pass_on_periodic_mark(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
-    """Add `PERIODIC_HEADER` to the retry of a periodic task.
+    """Add `PERIODIC_HEADER` and `RUN_HEADER` to the retry of a scheduled task, which can lose its headers.
 
-    A retry can lose the headers and message properties which show that Celery beat has sent the task.
+    If the task replaces itself, the outcome of the replacement is that of the run. So `RUN_HEADER` also goes to the
+    task that inherits the ID, and to the steps of a workflow that lead to it.
     """
     attempt = _current.get()
-    if not attempt or not attempt.is_periodic:
+    if not attempt or not (attempt.is_periodic or attempt.run_header):
         return
-    if (sender, _get_fields(headers, body).get("id")) == (attempt.task_name, attempt.task_id):
+    fields = _get_fields(headers, body)
+    task_id = str(fields.get("id"))
+    if attempt.is_periodic and (sender, task_id) == (attempt.task_name, attempt.task_id):
         headers[PERIODIC_HEADER] = attempt.task_id
+    if not (header := attempt.run_header):
+        return
+    is_retry = sender == attempt.task_name and (task_id == attempt.task_id or fields.get("retries"))
+    if is_retry and header.task_id == attempt.task_id:
+        headers[RUN_HEADER] = header._replace(task_id=task_id).encode()  # A retry can have a new ID.
+    elif task_id == header.task_id or _contains_signature(body, header.task_id):
+        headers[RUN_HEADER] = header._replace(is_replaced=True).encode()
 
 
 @log_hook_errors
@@ -526,7 +541,7 @@ def _find_outcome(attempt: Attempt, task: Task, state: str | None, value: Any, e
     if isinstance(own_error, Ignore):
         # `Task.replace()` raises `Ignore` too. The replacement then decides the outcome, as a retry would.
         is_replaced = _was_raised_in(own_error, Task.replace)
-        return Outcome(states.RETRY if is_replaced else states.IGNORED)
+        return Outcome(states.RETRY if is_replaced else states.IGNORED, is_replaced=is_replaced)
     if isinstance(own_error, Retry):
         # The task asked for a retry, but `is_retried` has not seen one. The retry may have been published with another
         # ID or `retries` count. If it was not published at all, the task has failed.

@@ -53,6 +53,7 @@ from deadletters.common.failures.reasons import CRASH_REASONS, SourceReason
 from deadletters.common.failures.warnings import WORKFLOW_SENT_WARNING, LetterWarning, WarningCode
 from deadletters.common.introspect import class_name, qualified_name
 from deadletters.common.json_view import WORKER_LIMITS, build_view
+from deadletters.common.scheduled_runs import EventBuffer
 from deadletters.common.text import escape_controls, safe_str
 
 UNKNOWN_QUEUE_WARNING = LetterWarning(
@@ -166,6 +167,7 @@ class Capture:
         source: The name of the worker's source, or "" if that is unknown. Failures are then not parked in the broker.
         address: The dashboard's URL, or the parts of its database's address.
         counter: Counts the worker's tasks for its heartbeats.
+        run_events: The steps of scheduled tasks, or None if the worker has no access to the dashboard's database.
         uncertain_spools: Other spools with records that may belong to another service. They cause a warning, and their
             records are not sent.
         failure_ids: The record IDs of the latest failures, by task ID. An ID is None if the spool had no room. A task's
@@ -192,6 +194,7 @@ class Capture:
         self.find_spools = find_spools
         self.source, self.address = source, tuple(address)
         self.counter = TaskCounter()
+        self.run_events: EventBuffer | None = None
         self.uncertain_spools: list[Path] = []
         self.failure_ids = OrderedDict[str | None, str | None]()
         self.started_at = time.time()

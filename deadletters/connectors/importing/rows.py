@@ -43,6 +43,7 @@ from deadletters.common.failures.warnings import (
     WarningCode,
 )
 from deadletters.common.json_view import ViewLimits, build_view
+from deadletters.common.scheduled_runs import RUN_HEADER, RunHeader
 from deadletters.common.text import excerpt, excerpt_ends
 from deadletters.common.tokens import TOKEN_HEADER
 from deadletters.connectors.base import Connector, ImportedMessage, SourceKind
@@ -302,6 +303,8 @@ class RowBuilder:
             "side": arrival.side or "",
             "is_rejected": message.is_rejected,
             "is_periodic": _is_periodic(arrival),
+            # The beats of other services are not watched, so their tasks must not count for this project's entries.
+            "schedules": _list_runs(message) if self.connector.kind is SourceKind.WORKER else [],
         }
         if arrival.task:
             origin.update(arrival.task.get_facts())
@@ -428,6 +431,12 @@ def _is_periodic(arrival: Arrival) -> bool:
     else:  # The identity may be the broker's message ID instead of the task's ID.
         task_id = get_task_id(message.headers, message.body, message.properties) if arrival.task else None
     return bool(arrival.task) and is_sent_by_beat(message.headers, message.properties, task_id)
+
+
+def _list_runs(message: ImportedMessage) -> list[dict[str, str]]:
+    header = RunHeader.decode(message.headers.get(RUN_HEADER))
+    run = header.get_run(message.type, message.identity) if header else None
+    return [run.as_json()] if run else []
 
 
 def _select_warnings(reported: list[LetterWarning | str]) -> Iterator[tuple[str, str]]:

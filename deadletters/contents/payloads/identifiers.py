@@ -23,7 +23,7 @@ MAX_VALUE_LENGTH = 1_000
 MAX_PATH_LENGTH = 200
 
 # The metadata keys that Deadletters itself adds. They are not headers.
-_OWN_KEYS = ("parameters", "stream", "unset")
+_OWN_KEYS = ("parameters", "schedules", "stream", "unset")
 _OTHER_TASKS = (".parent_id", ".root_id", ".group", ".parent_task_id")
 """Celery headers with the IDs of related tasks. They are skipped, so that a task's ID does not match its children."""
 # `typed_json` stores bytes and UUIDs as objects with one of these keys.

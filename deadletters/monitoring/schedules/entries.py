@@ -8,7 +8,6 @@ Entries come from two places:
 """
 
 import json
-import threading
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
@@ -22,7 +21,7 @@ from celery.app import app_or_default
 from celery.schedules import maybe_schedule
 from django.apps import apps
 from django.conf import settings
-from django.db import Error, transaction
+from django.db import transaction
 from django.db.models import Model, Q, QuerySet
 from django.db.models.functions import Now
 
@@ -37,23 +36,16 @@ from deadletters.monitoring.schedules import calls
 from deadletters.monitoring.schedules.timing import Timing, parse_crontab
 from queues.core.sources import INBOX
 from queues.db import execute
-from queues.logs import get_logger
-from queues.maintenance import job_runner
 from queues.models import DueWork, ServiceInstance
-from queues.setup import readiness
 from queues.store.controls import database_now
 from queues.tasks import send
 from queues.workers import schedule
-from queues.workers.connections import connect_for_short_queries
-
-log = get_logger(__name__)
 
 MAX_ENTRIES = 2_000
 """How many rows of django-celery-beat are read, starting with the enabled ones."""
-REPORT_RETRY_SECONDS = 10
-REPORT_ATTEMPTS = 360
 ABANDONED_AFTER = timedelta(days=7)
 """A beat's report deletes the entries of other apps that have been silent for this long, such as a renamed app."""
+PLACEHOLDER_LIFETIME = timedelta(minutes=2)
 BEAT_MARKER = "schedules reported"
 """The name of a `DueWork` row that is not a job. It exists once a beat that names its entries has started."""
 
@@ -61,7 +53,7 @@ _JOB = ("task", "message_type")
 """The fields of a `Schedule` whose change discards the facts about its runs."""
 _TIMES = ("timing", "is_enabled")
 """The fields whose change makes it count from now."""
-_DETAILS = ("queue", "is_reported", "reported_at", "digest")
+_DETAILS = ("is_placeholder", "queue", "is_reported", "reported_at", "digest")
 _WATCH = ("source", "has_current_beat", "has_current_workers")
 
 
@@ -96,22 +88,9 @@ def update() -> None:
     _replace([copy(each) for each in stored.values() if each.is_reported], stored, database_now())
 
 
-def report_in_background(app: Celery, *, uses_rows: bool) -> None:
-    """Store the entries of a beat that has started. Beat must not wait for the database, so a thread does this."""
-    job_runner.start_thread(partial(_report_when_ready, app, uses_rows=uses_rows))
-
-
-def _report_when_ready(app: Celery, *, uses_rows: bool) -> None:
-    never = threading.Event()
-    for _attempt in range(REPORT_ATTEMPTS):
-        readiness.wait_until_ready(never)
-        try:
-            with connect_for_short_queries():
-                return report(app, uses_rows=uses_rows)
-        except Error as error:
-            log.warning("schedules_not_reported", error=str(error))
-            never.wait(REPORT_RETRY_SECONDS)
-    return None
+def is_own_task(task: str) -> bool:
+    """Return True for the periodic tasks of Celery and of Deadletters, which are not watched here."""
+    return task.startswith(OWN_TASKS) and task != send.name
 
 
 @transaction.atomic
@@ -137,7 +116,7 @@ def report(app: Celery, *, uses_rows: bool = False, disabled: Collection[str] = 
     ]
     for name, item in list(({} if uses_rows else app.conf.beat_schedule).items()):
         task = str(item["task"])
-        if name in own_names or (task.startswith(OWN_TASKS) and task != send.name):
+        if name in own_names or is_own_task(task):
             continue
         timing = Timing.from_schedule(maybe_schedule(item["schedule"], app=app))
         each = _build(name, task, item.get("args"), item.get("kwargs"), timing, now)
@@ -186,10 +165,11 @@ def _differ(first: Schedule, second: Schedule, fields: Sequence[str]) -> bool:
 def _continue(current: Schedule, stored: Mapping[tuple[str, str], Schedule]) -> Schedule:
     """Return a copy of the stored entry with the definition of `current`, or `current` if its job is new."""
     previous = stored.get((current.app, current.name))
-    if previous is None or _differ(current, previous, _JOB):
+    if previous is None or _differ(current, previous, ["task"] if previous.is_placeholder else _JOB):
         return current
     continued = copy(previous)
-    for field in (*_TIMES, *_DETAILS):
+    continued.source = previous.source or current.source
+    for field in (*_JOB, *_TIMES, *_DETAILS):
         setattr(continued, field, getattr(current, field))
     if _differ(current, previous, _TIMES):
         continued.counts_from = current.counts_from
@@ -211,9 +191,14 @@ def _replace(reported: Sequence[Schedule], stored: Mapping[tuple[str, str], Sche
     """Make the table equal to `reported` and the rows, without overwriting the facts that workers record meanwhile."""
     current = [*reported, *(entry.schedule for entry in _list_rows(reported, stored, now))]
     _watch(current, now)
-    fields = [*_TIMES, *_DETAILS, *_WATCH, "counts_from"]
+    fields = [*_JOB, *_TIMES, *_DETAILS, *_WATCH, "counts_from"]
     changed = [each for each in current if not each.pk or _differ(each, stored[each.app, each.name], fields)]
-    gone = {each.pk for each in stored.values()} - {each.pk for each in current}
+    keys = {(each.app, each.name) for each in current}
+    kept = {each.pk for each in current}
+    for key, each in stored.items():
+        if each.is_placeholder and key not in keys and each.counts_from > now - PLACEHOLDER_LIFETIME:
+            kept.add(each.pk)
+    gone = {each.pk for each in stored.values()} - kept
     if gone or changed:  # Lock in the order of `deadletters_record_runs`.
         ids = [*gone, *(each.pk for each in changed if each.pk)]
         list(Schedule.objects.filter(pk__in=ids).order_by("pk").select_for_update().values("pk"))

@@ -2,8 +2,9 @@
 
 -- Applies events to their entries. Events may arrive late, twice or out of order, and the result is the same.
 --
--- An event is ignored unless its entry exists and has the run's task and message type. So a header that names another
--- job's entry has no effect. A time in the future counts as five minutes from now, which allows for a sender's clock.
+-- An event is ignored unless its entry has the run's task and message type, so a header that names another job's entry
+-- has no effect. The first run of a new entry can arrive before its definition, so an unknown entry gets a placeholder.
+-- A time in the future counts as at most five minutes from now, which allows for a sender's clock.
 --
 -- p_events: array of objects with the fields of a Run and of a RunEvent (see common/scheduled_runs.py), and letter_id.
 -- Locks: entries in id order.
@@ -13,6 +14,15 @@ DECLARE
     v_states CONSTANT text[] := '{queued, running, retrying, ended}';
     v_event record;
 BEGIN
+    INSERT INTO deadletters_schedules (
+           app, name, task, message_type, timing, source, is_enabled, is_reported, is_placeholder, counts_from)
+    SELECT DISTINCT ON (e.name, e.app) e.app, e.name, e.task, '', '{}', '', false, false, true, clock_timestamp()
+      FROM jsonb_to_recordset(p_events) AS e(app text, name text, task text)
+     WHERE NOT EXISTS (SELECT FROM deadletters_schedules s WHERE (s.app, s.name) = (e.app, e.name))
+       AND e.task IS NOT NULL AND octet_length(e.app || e.name) < 2600  -- The limit of an index entry.
+     ORDER BY e.name, e.app
+        ON CONFLICT DO NOTHING;
+
     FOR v_event IN
         SELECT s.id, e.step, least(e.sent_at, v_latest) AS sent_at, least(e.at, v_latest) AS at, e.letter_id,
                coalesce(e.error, '') AS error, coalesce(e.queue, '') AS queue,
@@ -23,7 +33,8 @@ BEGIN
                app text, name text, task text, message_type text, sent_at timestamptz, step text, at timestamptz,
                error text, queue text, letter_id uuid)
           JOIN deadletters_schedules s
-            ON (s.app, s.name, s.task) = (e.app, e.name, e.task) AND e.message_type IN ('', s.message_type)
+            ON (s.app, s.name, s.task) = (e.app, e.name, e.task)
+           AND (e.message_type IN ('', s.message_type) OR s.is_placeholder)
          WHERE e.sent_at IS NOT NULL
          ORDER BY s.id, e.at
     LOOP
