@@ -9,6 +9,7 @@ TIMES = (
     "reported_at",
     "sent_at",
     "beat_sent_at",
+    "queued_sent_at",
     "started_at",
     "run_sent_at",
     "run_state_since",
@@ -17,7 +18,7 @@ TIMES = (
     "failed_at",
     "failure_sent_at",
 )
-STATES = [("queued", "Queued"), ("running", "Running"), ("retrying", "Retrying"), ("ended", "Ended")]
+STATES = [("running", "Running"), ("retrying", "Retrying"), ("ended", "Ended")]
 
 
 class Migration(migrations.Migration):

@@ -4,10 +4,8 @@ from django.db import models
 
 
 class RunProgress(models.TextChoices):
-    """How far the newest run that a worker has received has got. A run never returns to an earlier state."""
+    """How far the newest run that has started has got. A run never returns to an earlier state."""
 
-    QUEUED = "queued"
-    """The task `queues.send` has stored its message, whose handler has not started."""
     RUNNING = "running"
     RETRYING = "retrying"
     """An attempt has failed, or has raised `Delay`. Later attempts keep this state."""
@@ -38,9 +36,10 @@ class Schedule(models.Model):
         counts_from: When the entry was added, enabled, changed or restored, or began to be watched.
         sent_at, sent_queue: The newest run, whoever has sent it, and its Celery queue or "" if that is unknown.
         beat_sent_at: When beat itself last sent the entry, or tried to.
+        queued_sent_at: The newest run for which the task `queues.send` has stored its message.
         started_at: When the task last started. For `queues.send`, when the handler of its message last started.
-        run_sent_at, run_state, run_state_since: The newest run that a worker has received, its `RunProgress`, and when
-            it reached that state. If `sent_at` is later, the newest run is still in the broker.
+        run_sent_at, run_state, run_state_since: The newest run that has started or ended, its `RunProgress`, and when
+            it reached that state. If `sent_at` is later, the newest run waits in the broker or in the inbox.
         succeeded_at, success_sent_at: The latest success, and the newest run that has succeeded.
         failed_at, failure_sent_at: The failure of the newest run that has failed. The success outweighs it, unless
             `failure_sent_at` is later than `success_sent_at`.
@@ -70,6 +69,7 @@ class Schedule(models.Model):
     sent_at = models.DateTimeField(null=True)
     sent_queue = models.TextField(default="", db_default="")
     beat_sent_at = models.DateTimeField(null=True)
+    queued_sent_at = models.DateTimeField(null=True)
     started_at = models.DateTimeField(null=True)
     run_sent_at = models.DateTimeField(null=True)
     run_state = models.TextField(choices=RunProgress, null=True)

@@ -93,7 +93,7 @@ def test_only_the_handlers_success_counts_and_only_for_its_entry():
     handles(CARTS)(lambda message: None)
 
     sent_at = run_send_task(carts)
-    assert (reload(carts).run_state, reload(carts).succeeded_at) == ("queued", None)
+    assert (reload(carts).queued_sent_at, reload(carts).succeeded_at) == (sent_at, None)
     drain()
 
     carts = reload(carts)
@@ -131,6 +131,18 @@ def test_retry_keeps_the_run(error):
     drain()
 
     assert reload(carts).success_sent_at == sent_at
+
+
+def test_run_that_waits_does_not_hide_a_retrying_run():
+    (carts,) = report({"carts": SENDS})
+    handles(CARTS)(lambda message: 1 / 0)
+    first = run_send_task(carts)
+    drain()
+
+    second = run_send_task(carts)
+
+    carts = reload(carts)
+    assert (carts.run_state, carts.run_sent_at, carts.queued_sent_at) == ("retrying", first, second)
 
 
 def test_recovery_covers_only_its_original_send(admin_user):

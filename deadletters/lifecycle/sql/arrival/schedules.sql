@@ -11,7 +11,7 @@
 CREATE FUNCTION deadletters_record_runs(p_events jsonb) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     v_latest CONSTANT timestamptz := clock_timestamp() + interval '5 minutes';
-    v_states CONSTANT text[] := '{queued, running, retrying, ended}';
+    v_states CONSTANT text[] := '{running, retrying, ended}';
     v_event record;
 BEGIN
     INSERT INTO deadletters_schedules (
@@ -55,7 +55,9 @@ BEGIN
                                          < (v_event.sent_at, array_position(v_states, v_event.state), run_state_since));
         END IF;
 
-        IF v_event.step = 'started' THEN
+        IF v_event.step = 'queued' THEN
+            UPDATE deadletters_schedules SET queued_sent_at = greatest(queued_sent_at, v_event.sent_at) WHERE id = v_event.id;
+        ELSIF v_event.step = 'started' THEN
             UPDATE deadletters_schedules SET started_at = greatest(started_at, v_event.at) WHERE id = v_event.id;
         ELSIF v_event.step = 'succeeded' THEN
             UPDATE deadletters_schedules
