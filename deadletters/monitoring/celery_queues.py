@@ -18,6 +18,8 @@ BEHIND_AFTER = timedelta(minutes=30)
 MIN_GROWTH = 100
 MIN_GROWTH_FACTOR = 1.5
 TREND_POINTS = 12
+STARTUP_TIME = timedelta(seconds=30)
+"""How long after its first heartbeat a worker may still be missing from the broker's count of consumers."""
 
 
 class QueueState(TextChoices):
@@ -121,8 +123,7 @@ def list_sources(sources: Collection[str] | None = None, *, now: datetime | None
 def _judge(queue: CoveredQueue, coverage: Coverage, now: datetime) -> QueueStatus:
     row = queue.row
     problem = _find_problem(row, coverage, now)
-    # The broker also counts workers without capture, and leaves out those that have lost their connection.
-    workers = queue.workers if problem or row.consumers is None else row.consumers
+    workers = queue.workers if problem else _count_workers(queue)
     if problem:
         state, since = QueueState.NOT_MEASURED, None
     elif not workers and (stuck_since := _get_stuck_since(queue, now)):
@@ -154,6 +155,16 @@ def _find_problem(row: CeleryQueue, coverage: Coverage, now: datetime) -> QueueP
     if row.measured_at and abs(now - row.measured_at) <= MAX_SAMPLE_AGE:
         return None
     return QueueProblem.NO_RECENT_SAMPLE if row.broker in coverage.measured_brokers else QueueProblem.OLD_CLIENT
+
+
+def _count_workers(queue: CoveredQueue) -> int:
+    """Prefer the broker's count, which includes workers without capture, and omits those that are disconnected."""
+    row = queue.row
+    if row.consumers is None:
+        return queue.workers
+    if queue.joined_at and row.measured_at and queue.joined_at > row.measured_at - STARTUP_TIME:
+        return max(row.consumers, queue.workers)
+    return row.consumers
 
 
 def _get_stuck_since(queue: CoveredQueue, now: datetime) -> datetime | None:

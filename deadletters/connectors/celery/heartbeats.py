@@ -118,7 +118,7 @@ _STATE_FIELDS = ("spooled", "refused", "dropped", "warnings", "is_stopped")
 #   description has changed.
 # - It also tests whether a probe is due, which saves most heartbeats a further statement.
 _UPDATE_SQL = f"""
-UPDATE deadletters_source_workers w
+UPDATE deadletters_source_workers
    SET spooled = coalesce(%(spooled)s, spooled), refused = coalesce(%(refused)s, refused),
        dropped = coalesce(%(dropped)s, dropped), warnings = coalesce(%(warnings)s::text[], warnings),
        is_stopped = coalesce(%(is_stopped)s, is_stopped), last_seen_at = statement_timestamp(),

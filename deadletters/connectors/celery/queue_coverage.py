@@ -4,7 +4,7 @@ A queue is *covered* if a worker consumes it, a task is routed to it or a beat e
 that. Routes and beat entries name no broker, so their queues are looked for on each broker that has a live worker.
 """
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
@@ -26,13 +26,16 @@ MAX_NAME_LENGTH = 255
 _IGNORED_PREFIXES = ("deadletters-parked-", "bcast.")
 """Parked failures are not tasks, and the queue of a broadcast ends with its worker."""
 
-# A worker without queues has a row too, because it shows that its source and its broker have a worker.
+# A worker without queues has a row too, because it shows that its source and its broker have a worker. The live
+# workers of other sources are included, because one service may send tasks to another.
 _CONSUMERS_SQL = f"""
 SELECT source, brokers, coalesce(queue, '') AS queue, is_live, sum(workers)::integer AS workers,
-       max(last_seen_at) AS last_seen_at, bool_or(can_measure) AS can_measure
+       max(first_seen_at) AS joined_at, max(last_seen_at) AS last_seen_at, bool_or(can_measure) AS can_measure
   FROM (SELECT source, brokers, destinations, {IS_LIVE_SQL} AS is_live, count(*) AS workers,
-               max(last_seen_at) AS last_seen_at, bool_or(%(check)s = ANY (checks)) AS can_measure
-          FROM deadletters_source_workers WHERE source = ANY (%(sources)s) AND last_seen_at > %(since)s
+               max(first_seen_at) AS first_seen_at, max(last_seen_at) AS last_seen_at,
+               bool_or(%(check)s = ANY (checks)) AS can_measure
+          FROM deadletters_source_workers
+         WHERE (source = ANY (%(sources)s) AND last_seen_at > %(since)s) OR {IS_LIVE_SQL}
          GROUP BY 1, 2, 3, 4) alike
        LEFT JOIN unnest(CASE WHEN is_live THEN destinations ELSE destinations[:50] END) AS queue ON true
  GROUP BY 1, 2, 3, 4 ORDER BY is_live DESC, cardinality(brokers) DESC, brokers
@@ -47,6 +50,7 @@ class _Consumers(NamedTuple):
     queue: str
     is_live: bool
     workers: int
+    joined_at: datetime
     last_seen_at: datetime
     can_measure: bool
 
@@ -57,13 +61,16 @@ class CoveredQueue:
 
     Attributes:
         row: The stored row, or an unsaved one. Its `covered_at` is up to date.
-        workers: The number of live workers that consume the queue.
+        workers: The number of live workers that consume the queue. If the source has none, those of other sources on
+            the same broker.
+        joined_at: When the newest of the source's own `workers` started.
         left_at: The last heartbeat among the workers that consumed the queue and are no longer live.
         is_named: A route or a beat entry names the queue.
     """
 
     row: CeleryQueue
     workers: int = 0
+    joined_at: datetime | None = None
     left_at: datetime | None = None
     is_named: bool = False
 
@@ -104,25 +111,33 @@ def load_coverage(sources: Collection[str], now: datetime) -> dict[str, Coverage
         stored[row.source].append(row)
     consumers: dict[str, list[_Consumers]] = defaultdict(list)
     params = {"sources": list(sources), "since": now - MEMORY, "check": MEASURES_QUEUES}
+    workers_by_queue: Counter[tuple[str, str]] = Counter()
     for group in map(_Consumers._make, fetch_all(_CONSUMERS_SQL, params)):
         consumers[group.source].append(group)
+        if group.is_live:
+            workers_by_queue.update({(address, group.queue): group.workers for address in group.brokers})
     named: dict[str, set[str]] = defaultdict(set)
     for source, queue in find_routed(sources) | _find_scheduled(sources):
         named[source].add(queue)
-    return {source: _cover(source, stored[source], consumers[source], named[source], now) for source in sources}
+    coverages = {source: _cover(source, stored[source], consumers[source], named[source], now) for source in sources}
+    for coverage in coverages.values():
+        for queue in coverage.queues:
+            queue.workers = queue.workers or workers_by_queue[queue.row.broker, queue.row.name]
+    return coverages
 
 
 def _find_scheduled(sources: Collection[str]) -> set[tuple[str, str]]:
     """Return the (source, queue) pairs that the project's beat entries name."""
     own_sources = get_connectors().keys() & set(sources)
     pairs = set()
-    entries = Schedule.objects.filter(is_enabled=True, queue__gt="")
-    for source, queue in entries.values_list("source", "queue").distinct():
+    entries = Schedule.objects.filter(is_enabled=True).values_list("source", "queue", "sent_queue").distinct()
+    for source, named_queue, sent_queue in entries:
+        queue = named_queue or sent_queue  # A router can choose the queue from the arguments.
         if source in sources:
-            pairs.add((source, str(queue)))
+            pairs.add((source, queue))
         elif source not in get_connectors() and queue not in conf().get_celery_queues():
             # The task is `queues.send`, or no worker has registered it yet.
-            pairs.update((own_source, str(queue)) for own_source in own_sources)
+            pairs.update((own_source, queue) for own_source in own_sources)
     return pairs
 
 
@@ -145,6 +160,7 @@ def _cover(
         queue = cover(broker, excerpt(group.queue, MAX_NAME_LENGTH), group.last_seen_at)
         if group.is_live:
             queue.workers += group.workers
+            queue.joined_at = max(queue.joined_at or group.joined_at, group.joined_at)
             coverage.live_brokers.add(broker)
             if group.can_measure:
                 coverage.measured_brokers.add(broker)

@@ -36,15 +36,12 @@ _WORKER_PROBLEMS = (
 )
 
 IS_PROBE_DUE_SQL = f"""(
-    NOT w.is_stopped AND '{MEASURES_QUEUES}' = ANY (w.checks) AND (
-    SELECT count(*) < {MAX_PROBES} AND bool_or(p.brokers && w.brokers OR p.brokers = w.brokers) IS NOT TRUE
-      FROM deadletters_source_workers p
-     WHERE p.source = w.source AND p.probed_at > statement_timestamp() - interval '{PROBE_INTERVAL.seconds} s'
-       AND p.probed_at < statement_timestamp() + interval '{PROBE_INTERVAL.seconds} s')
-)"""  # noqa: S608 - built from constants
-"""SQL for whether the worker `w` should be appointed. A time far ahead is from before the clock was set back."""
+    NOT is_stopped AND '{MEASURES_QUEUES}' = ANY (checks)
+    AND deadletters_is_probe_due(source, brokers, '{PROBE_INTERVAL.seconds} s', {MAX_PROBES})
+)"""
+"""SQL for whether a row of `SourceWorker` should be appointed."""
 _APPOINT_SQL = f"""
-UPDATE deadletters_source_workers w SET probed_at = statement_timestamp()
+UPDATE deadletters_source_workers SET probed_at = statement_timestamp()
  WHERE source = %s AND worker_id = %s AND {IS_PROBE_DUE_SQL} RETURNING brokers
 """  # noqa: S608 - built from constants
 _LOCK_KEY_SQL = "hashtext('deadletters.queue_probes'), hashtext(%s)"

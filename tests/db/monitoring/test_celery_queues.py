@@ -65,8 +65,9 @@ def test_queue_has_no_worker_since_its_tasks_arrived():
     assert read_queues()["mail"].since == row.measured_at - 24 * MINUTE
 
 
-def test_new_worker_ends_no_worker_before_the_next_sample():
-    add_samples("shop", "mail", [500] * 10)
+@pytest.mark.parametrize("consumers", [None, 0])
+def test_new_worker_ends_no_worker_before_the_next_sample(consumers):
+    add_samples("shop", "mail", [500] * 10, consumers=consumers)
     add_worker("shop", "mail")
 
     queue = read_queues()["mail"]
@@ -75,7 +76,7 @@ def test_new_worker_ends_no_worker_before_the_next_sample():
 
 
 def test_broker_that_counts_no_consumer_overrules_a_heartbeat():
-    add_worker("shop", "mail")
+    add_worker("shop", "mail", first_seen_at=Now() - MINUTE)
     add_samples("shop", "mail", [500] * 10, consumers=0)
 
     assert read_queues()["mail"].state == QueueState.NO_WORKER
@@ -173,10 +174,11 @@ def test_queues_of_enabled_beat_entries_are_listed(own_source):
         Schedule.objects.create(
             name=name, queue=name, source=source, is_enabled=is_enabled, timing={}, counts_from=database_now()
         )
+    Schedule.objects.create(name="d", sent_queue="d", source="shop", timing={}, counts_from=database_now())
 
     names = {source.source: {queue.name for queue in source.queues} for source in list_sources()}
 
-    assert names == {"shop": {"celery", "a", "b"}, "other": {"default"}}
+    assert names == {"shop": {"celery", "a", "b", "d"}, "other": {"default"}}
 
 
 @pytest.mark.parametrize(("days", "names"), [(6, {"celery", "mail", "sms"}), (8, {"celery"})])
@@ -216,6 +218,20 @@ def test_worker_counts_only_for_its_own_broker(brokers, state):
     (source,) = list_sources()
 
     assert [queue.state for queue in source.queues if (queue.broker, queue.name) == (BROKER, "mail")] == [state]
+
+
+@pytest.mark.parametrize(
+    ("fields", "state"),
+    [({}, "waiting"), ({"brokers": [OTHER_BROKER]}, "no_worker"), ({"is_stopped": True}, "no_worker")],
+)
+def test_worker_of_another_service_counts_on_the_same_broker(fields, state):
+    add_worker("shop", "celery")
+    add_worker("mailer", "mail", "sms", **fields)
+    add_samples("shop", "mail", [500] * 10)
+
+    (source,) = list_sources(["shop"])
+
+    assert {queue.name: queue.state for queue in source.queues} == {"mail": state, "celery": "not_measured"}
 
 
 def test_broker_that_was_left_is_listed_only_for_the_tasks_that_stayed():

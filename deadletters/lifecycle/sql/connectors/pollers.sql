@@ -1,5 +1,5 @@
 -- Choose which workers of a remote source poll for recoveries. See connectors/remote/pace.py. Start reading at
--- deadletters_renew_poller.
+-- deadletters_renew_poller. The last function chooses the worker that measures a broker's queues.
 --
 -- The oldest and the newest workers of a pool poll, because scaling down tends to keep the oldest, and a deploy keeps
 -- the newest. Only these workers have rows in deadletters_pollers.
@@ -141,4 +141,17 @@ BEGIN
     UPDATE deadletters_source_workers k SET heartbeat_delay = v_delay
      WHERE k.source = p_source AND k.worker_id = p_worker AND k.heartbeat_delay <> v_delay;
     RETURN v_delay;
+END $$;
+
+-- Returns true if no worker of a source has probed the broker with the addresses p_brokers within p_interval. See
+-- connectors/celery/queue_probes.py. Every heartbeat asks this, so the function's cached plan matters. Takes no locks.
+--
+-- p_limit: how many brokers of the source may be probed within p_interval.
+CREATE FUNCTION deadletters_is_probe_due(p_source text, p_brokers text[], p_interval interval, p_limit integer)
+RETURNS boolean LANGUAGE plpgsql STABLE{{by_key}} AS $$
+BEGIN
+    RETURN (SELECT count(*) < p_limit AND bool_or(k.brokers && p_brokers OR k.brokers = p_brokers) IS NOT TRUE
+              FROM deadletters_source_workers k
+             WHERE k.source = p_source AND k.probed_at > statement_timestamp() - p_interval
+               AND k.probed_at < statement_timestamp() + p_interval);  -- The clock may have been set back.
 END $$;
