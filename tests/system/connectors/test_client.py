@@ -134,6 +134,7 @@ class Service:
         self.app, self.hostname, self.requests = app, "celery@test", []
         self.deliveries = Deliveries(self.capture, app, self.hostname)
         self.reporter = Reporter(self.capture, self.dashboard, self)
+        self.reporter.probe = Mock(get_samples=dict)  # Its thread would make a heartbeat due at any moment.
         self.reporter.heartbeat_phase = time.monotonic()  # The second heartbeat is then a whole interval away.
 
     def get_queues(self):

@@ -49,6 +49,7 @@ class Worker(Service):
         self.capture.source = SpoolLocation(self.app, "", url, token).source
         self.capture.address = (self.dashboard.api.url,)
         self.reporter = Reporter(self.capture, self.dashboard, self)
+        self.reporter.probe = Mock(get_samples=dict)
         self.parking = self.reporter.parking
 
     def add(self, **fields):

@@ -172,6 +172,7 @@ def test_hanging_broker_stops_no_heartbeat_and_holds_one_thread(start, silent_po
     monkeypatch.setattr(queue_probe, "PROBE_SECONDS", 0.2)
     with create_app(f"redis://127.0.0.1:{silent_port}") as app:
         reporter = start(app=app).reporter
+        reporter.probe = QueueProbe(app)
 
         for _probe in range(3):
             SourceWorker.objects.update(probed_at=None)
@@ -187,6 +188,7 @@ def test_hanging_broker_stops_no_heartbeat_and_holds_one_thread(start, silent_po
 def test_samples_make_one_heartbeat_due(start, app):
     queue = Queue(fill(app, 7))
     reporter = start(app=app, queue=queue).reporter
+    reporter.probe = QueueProbe(app)
     reporter.send_heartbeat()
     reporter.next_heartbeat = math.inf
     eventually(reporter.probe.get_samples, "the probe ends")
