@@ -21,23 +21,6 @@ WIDTH, MARGIN, SCALE = 1280, 12, 2
 FLAGS = ["--disable-dev-shm-usage", "--disable-gpu", "--disable-background-networking", "--disable-lcd-text"]
 KEPT_VARIABLES = ("DEADLETTERS_CACHE_DIR", "DEADLETTERS_THIRD_PARTY_SERVERS")
 CARD_DECLINED = "deadletters.standalone.demo.handlers.payments.CardDeclined"
-MISS_SCHEDULE = """
-from datetime import timedelta
-from django.db.models.functions import Now
-from django_celery_beat.models import PeriodicTask
-from deadletters.models import DeadLetter, Schedule, TaskCount
-from deadletters.monitoring.schedules import entries
-
-PeriodicTask.objects.filter(task="shop.build_sales_report").update(queue="reports")
-entries.update()
-Schedule.objects.exclude(task="queues.send").update(counts_from=Now() - timedelta(days=3))
-TaskCount.objects.filter(task="shop.build_sales_report").update(
-    last_success_at=Now() - timedelta(days=2), failure_reported_at=None
-)
-letters = DeadLetter.objects.filter(message_type="shop.build_sales_report")
-letters.update(first_dead_lettered_at=Now() - timedelta(days=3))
-"""
-"""Moves the nightly report to a queue without a worker, two days ago."""
 SEND_RECEIPTS = """
 from queues import send
 for number in range(28):
@@ -119,8 +102,6 @@ def show_queues(page: Page) -> Locator:
 
 
 def show_schedules(page: Page) -> Locator:
-    command = [sys.executable, "-m", "deadletters.standalone", "manage", "shell", "--command", MISS_SCHEDULE]
-    subprocess.run(command, check=True)
     page.goto("/queues/schedules/")
     return page.locator("#schedules")
 

@@ -11,23 +11,28 @@ from django.test import Client, override_settings
 from django_celery_beat.models import CrontabSchedule, PeriodicTask
 
 from deadletters.models import Schedule
-from deadletters.monitoring.schedules import entries
 from queues import handles
 from queues.core.registry import registry
 from tests.bench.harness import Bench, Sample, execute, timed
 from tests.support.factories import create_letter
 from tests.support.queued import create_message
+from tests.support.schedules import start_beat
 
 TOKEN = "b" * 20
 URLS = {"list": "/letters/", "tab": "/queues/schedules/", "metrics": "/metrics"}
 
-# A week of hourly counts for each type. Every tenth type stopped a day ago.
+# Every tenth entry stopped a day ago.
+RECORD_SUCCESSES = """
+UPDATE deadletters_schedules
+   SET (succeeded_at, success_sent_at) = (SELECT at, at FROM (
+       SELECT now() - CASE WHEN mod(id, 10) = 0 THEN interval '1 day' ELSE interval '0' END) last(at))
+"""
+# A week of hourly counts for each type.
 INSERT_COUNTS = """
 INSERT INTO deadletters_task_counts (source, hour, task, succeeded, failed, logged_error, succeeded_since_failure,
                                      last_success_at)
 SELECT 'wh_inbox', date_trunc('hour', at), 'jobs.Job' || n, 1, 0, 0, 0, at
   FROM generate_series(0, %s - 1) n, generate_series(now() - interval '7 days', now(), '1 hour') at
- WHERE mod(n, 10) > 0 OR at < now() - interval '1 day'
 """
 
 
@@ -50,8 +55,9 @@ def schedules(bench: Bench) -> None:
             PeriodicTask.objects.create(name=name, task="queues.send", kwargs=kwargs, crontab=crontabs[number % 60])
             create_message(message_type=name)
             create_letter(message_type=name)
-        entries.update()
+        start_beat({}, uses_rows=True)
         Schedule.objects.update(counts_from=Now() - timedelta(days=7))
+        execute(RECORD_SUCCESSES)
         execute(INSERT_COUNTS, count)
         execute("VACUUM ANALYZE")
         for url in URLS.values():

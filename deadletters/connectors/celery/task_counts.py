@@ -11,7 +11,7 @@ from django.db.models.functions import Now
 
 from deadletters.common.text import excerpt
 from deadletters.connectors.importing.matching import MAX_TYPE_LENGTH
-from deadletters.models import Schedule, SourceWorker, TaskCount
+from deadletters.models import SourceWorker, TaskCount
 from queues.core.sources import INBOX, PERSPECTIVES
 from queues.db import execute, fetch_all
 
@@ -24,15 +24,11 @@ RESERVED_TASKS = 500
 """How many of the `MAX_TASKS` rows are reserved for tasks that have logged an error."""
 _MAX_COUNT = 10**9
 
-# Finds the latest hours with a success and a failure. A late batch can give an earlier hour the latest time, so the
-# three latest are compared.
+# A late batch can give an earlier hour the latest time, so the three latest hours with a success are compared.
 _LATEST_SQL = """
-SELECT t.source, t.task, success.at AS success_at, success.mean_ms, (
-           SELECT failure_reported_at FROM deadletters_task_counts c
-            WHERE c.source = t.source AND c.task = t.task AND hour >= coalesce(success.hour, '-infinity')
-              AND failure_reported_at IS NOT NULL ORDER BY hour DESC LIMIT 1) AS failure_at
+SELECT t.source, t.task, success.at AS success_at, success.mean_ms
   FROM unnest(%s::text[], %s::text[]) AS t(source, task), LATERAL (
-       SELECT max(hour) AS hour, max(last_success_at) AS at,
+       SELECT max(last_success_at) AS at,
               sum(duration_ms)::float / nullif(sum(timed_attempts), 0) AS mean_ms
          FROM (SELECT * FROM deadletters_task_counts c
                 WHERE c.source = t.source AND c.task = t.task AND last_success_at IS NOT NULL
@@ -41,11 +37,10 @@ SELECT t.source, t.task, success.at AS success_at, success.mean_ms, (
 
 
 class Latest(NamedTuple):
-    """When a task last succeeded, and its mean duration around that time. `failure_at` may omit earlier failures."""
+    """When a task last succeeded, and its mean duration around that time."""
 
     success_at: datetime | None
     mean_ms: float | None
-    failure_at: datetime | None
 
 
 def get_task_name(name: str) -> str:
@@ -86,17 +81,14 @@ def count_crashes(source: str, tasks: Iterable[str]) -> None:
 
 
 def read_latest(tasks: Collection[tuple[str, str]]) -> dict[tuple[str, str], Latest]:
-    """Return the latest outcomes of each `(source, task)`, in one query. Each task is a result of `get_task_name`."""
+    """Return the latest success of each `(source, task)`, in one query. Each task is a result of `get_task_name`."""
     rows = fetch_all(_LATEST_SQL, [[source for source, _task in tasks], [task for _source, task in tasks]])
-    return {(row.source, row.task): Latest(row.success_at, row.mean_ms, row.failure_at) for row in rows}
+    return {(row.source, row.task): Latest(row.success_at, row.mean_ms) for row in rows}
 
 
 def delete_old_counts() -> None:
-    """Delete the expired counts, but keep the last success and failure of each handler and scheduled task."""
-    later = TaskCount.objects.filter(source=OuterRef("source"), task=OuterRef("task"), hour__gt=OuterRef("hour"))
-    is_last = Q()
-    for has_outcome in (Q(last_success_at__isnull=False), Q(failure_reported_at__isnull=False)):
-        is_last |= Q(has_outcome, ~Exists(later.filter(has_outcome)))
-    is_scheduled = Exists(Schedule.objects.filter(source=OuterRef("source"), task=OuterRef("task")))
-    is_kept = (Q(source__in=[INBOX, PERSPECTIVES]) | is_scheduled) & is_last
+    """Delete the expired counts, but keep the last success of each handler."""
+    successes = TaskCount.objects.filter(last_success_at__isnull=False)
+    later = successes.filter(source=OuterRef("source"), task=OuterRef("task"), hour__gt=OuterRef("hour"))
+    is_kept = Q(~Exists(later), source__in=[INBOX, PERSPECTIVES], last_success_at__isnull=False)
     TaskCount.objects.filter(~is_kept, hour__lt=Now() - RETENTION).delete()

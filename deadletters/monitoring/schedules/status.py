@@ -1,7 +1,8 @@
-"""Decide whether each beat entry's job is on time. Start with `list_statuses`.
+"""Decide whether each beat entry is on time, from the facts that `Schedule` stores. Start with `list_statuses`.
 
-No due time is stored. An entry is next due after its latest outcome, so it is missed once that time and its grace have
-passed. A failure therefore accounts only for the due times before it.
+No due time is stored. An outcome *covers* the due times up to its run's original send, however late it arrives. So an
+entry is next due after the newest run that has succeeded or failed, and is missed once that time and its grace have
+passed.
 """
 
 from collections.abc import Mapping, Sequence
@@ -19,29 +20,16 @@ from deadletters.base.labels import display_name
 from deadletters.client.messaging.routes import list_routes
 from deadletters.connectors.celery import task_queues
 from deadletters.connectors.celery.connector import CeleryConnector
-from deadletters.connectors.celery.task_counts import get_task_name, read_latest
-from deadletters.live_queues.queries import handlers, pauses, workers
-from deadletters.models import TaskDelivery
-from deadletters.models.letters import TYPE_PREFIX
+from deadletters.connectors.celery.task_counts import get_task_name
+from deadletters.live_queues.queries import pauses, workers
+from deadletters.models.schedules import RunProgress
 from deadletters.monitoring.schedules.entries import Entry, get_capturing_connectors, list_entries
+from deadletters.monitoring.schedules.letters import load_errors
 from queues.core.sources import INBOX
-from queues.db import fetch_all
 from queues.maintenance import beat_watch
 
 CLOCK_SKEW = timedelta(minutes=1)
-"""An outcome counts for a due time even if it is this much earlier, because beat's clock may run ahead."""
-
-# For each job, reads the newest letters that have failed since a time. `first_failed_at` leaves out old letters that
-# have only failed again, and is NULL if there are no others.
-_LETTERS_SQL = f"""
-SELECT job.source, job.name, max(l.first_failed_at) FILTER (WHERE l.first_failed_at > job.since) AS first_failed_at
-  FROM unnest(%s::text[], %s::text[], %s::timestamptz[]) AS job(source, name, since), LATERAL (
-       SELECT coalesce(first_dead_lettered_at, dead_lettered_at) AS first_failed_at FROM wh_dead_letters
-        WHERE left(message_type, {TYPE_PREFIX}) = left(job.name, {TYPE_PREFIX}) AND message_type = job.name
-          AND source_table = job.source AND dead_lettered_at > job.since
-        ORDER BY left(message_type, {TYPE_PREFIX}), dead_lettered_at DESC LIMIT 50) l
- GROUP BY 1, 2
-"""  # noqa: S608 - built from constants
+"""A run counts for a time even if it was sent this much earlier, because the clocks of machines differ."""
 
 
 class State(models.TextChoices):
@@ -74,25 +62,19 @@ class Failure(NamedTuple):
     letter_id: UUID | None
 
 
-class OpenLetters(NamedTuple):
-    """How many of an entry's letters are open or held, up to `MAX_COUNTED_LETTERS`, and which is the newest."""
-
-    total: int
-    newest_id: UUID
-
-
 @dataclass(kw_only=True)
 class Status:
-    """The state of an entry.
+    """The state of an entry. The other fields do not depend on it: a missed entry can have `running_since`.
 
     Attributes:
         due_at: The first due time that has neither a success nor a failure, if there is one.
-        cause: A masked sentence that says why the entry is missed or not watched, if that is known.
-        queue: The Celery queue to which beat sends the entry, not masked, or "" if it is unknown.
-        sent_at: When a run that has not started was sent.
-        running_since, retrying_since: At most one is set, while the newest run that has started has no outcome.
+        cause: A masked sentence that says why the entry is late or not watched, if that is known.
+        queue: The entry's Celery queue, not masked. Empty if it is unknown, or the newest run waits in the inbox.
+        sent_at: When the newest run was sent, if it has not started.
+        is_in_inbox: That run is a message, which has left Celery's queue and waits for its handler.
+        running_since, retrying_since: At most one is set, while the newest run that has started is unfinished.
         failure: Set if the newest run that has an outcome has failed.
-        is_send_overdue: Beat could not send the entry, and the grace has passed. No letter reports such a failure.
+        is_send_overdue: The task or message could not be sent, no letter reports that, and the grace has passed.
     """
 
     entry: Entry
@@ -103,10 +85,10 @@ class Status:
     cause: str = ""
     queue: str = ""
     sent_at: datetime | None = None
+    is_in_inbox: bool = False
     running_since: datetime | None = None
     retrying_since: datetime | None = None
     failure: Failure | None = None
-    open_letters: OpenLetters | None = None
     is_send_overdue: bool = False
 
     def get_next_run(self, now: datetime) -> datetime | None:
@@ -116,8 +98,8 @@ class Status:
             return None
         if not timing.seconds:
             return timing.get_due_time(now)
-        last_run_at = self.entry.last_sent_at or self.last_success_at or schedule.counts_from
-        due_at = timing.get_next_send(last_run_at, self.entry.last_sent_at)
+        last_sent_at = _get_last_send(self.entry)
+        due_at = timing.get_next_send(last_sent_at or schedule.counts_from, last_sent_at)
         return due_at if due_at is None or due_at > now else now + (due_at - now) % timedelta(seconds=timing.seconds)
 
 
@@ -127,15 +109,16 @@ def list_statuses(now: datetime) -> list[Status]:
     statuses = [_start_status(entry, connectors) for entry in list_entries(now)]
     if not statuses:
         return []
-    latest = read_latest({status.job for status in statuses})
-    for status in statuses:
-        status.last_success_at = latest[status.job].success_at
+    _add_queues(statuses, connectors)
     watched = [status for status in statuses if status.state is State.NOT_DUE]
-    letter_times = _find_letters(watched)
+    _add_failures(watched)
+    paused = pauses.get_for_lanes(INBOX, {status.job.name for status in watched if status.job.source == INBOX}, now)
     for status in watched:
-        # A failure may have no letter, or its letter may have been deleted.
-        _judge(status, letter_times.get(status.job, latest[status.job].failure_at), now)
-    _apply_activity(watched, now)
+        _add_progress(status)
+        if status.job.source == INBOX and status.job.name in paused:
+            status.state = State.PAUSED
+        else:
+            _judge(status, now)
     _explain([status for status in watched if status.state is State.MISSED])
     ranks = {state: rank for rank, state in enumerate(State)}
     return sorted(statuses, key=lambda status: (ranks[status.state], status.entry.schedule.name))
@@ -145,7 +128,7 @@ def _start_status(entry: Entry, connectors: Mapping[str, CeleryConnector]) -> St
     """Return a status that is disabled or not watched, or else still to be judged (`NOT_DUE`)."""
     schedule = entry.schedule
     name = schedule.message_type if schedule.source == INBOX else get_task_name(schedule.task)
-    status = Status(entry=entry, job=Job(schedule.source, name))
+    status = Status(entry=entry, job=Job(schedule.source, name), last_success_at=schedule.succeeded_at)
     if not schedule.is_enabled:
         status.state = State.DISABLED
     elif remedy := _explain_not_watched(entry, connectors):
@@ -158,6 +141,11 @@ def _explain_not_watched(entry: Entry, connectors: Mapping[str, CeleryConnector]
     schedule = entry.schedule
     if not entry.timing.is_known:
         return gettext("Its times cannot be predicted. Use an interval, or a plain crontab that has a match.")
+    is_stored = schedule.pk is not None  # The versions are checked when a new row is stored, within a minute.
+    if is_stored and not schedule.has_current_beat:
+        return gettext("Its runs are not recorded until Celery beat has started with this version of Deadletters.")
+    if is_stored and not schedule.has_current_workers:
+        return gettext("Its runs are not recorded until all workers have this version of Deadletters.")
     if schedule.source == INBOX:
         return ""
     if not connectors:
@@ -169,98 +157,137 @@ def _explain_not_watched(entry: Entry, connectors: Mapping[str, CeleryConnector]
     return ""
 
 
-def _find_letters(statuses: Sequence[Status]) -> dict[Job, datetime | None]:
-    """Return, for the jobs whose letters have failed since their last success, when the newest one first failed."""
-    since: dict[Job, datetime] = {}
+def _add_queues(statuses: Sequence[Status], connectors: Mapping[str, CeleryConnector]) -> None:
+    """Set `queue`, from the entry's options or the route of its task, or else from its last send."""
+    reported = task_queues.load_routes(connectors, {status.entry.schedule.task for status in statuses})
+    routes = list_routes(app_or_default()) | {task: queue for (_source, task), queue in reported.items()}
     for status in statuses:
-        start = status.last_success_at or status.entry.schedule.counts_from
-        since[status.job] = min(start, since.get(status.job, start))
-    rows = fetch_all(_LETTERS_SQL, [[job.source for job in since], [job.name for job in since], [*since.values()]])
-    return {Job(row.source, row.name): row.first_failed_at for row in rows}
+        schedule = status.entry.schedule
+        route = "" if schedule.queue is None else routes.get(schedule.task, "")
+        status.queue = schedule.queue or route or schedule.sent_queue
 
 
-def _judge(status: Status, failed_at: datetime | None, now: datetime) -> None:
-    """Set `due_at`, and the state that follows from the job's latest outcome."""
-    timing, counts_from = status.entry.timing, status.entry.schedule.counts_from
-    outcome_at = max(filter(None, [status.last_success_at, failed_at, counts_from]))
-    has_outcome = outcome_at > counts_from
-    status.due_at = timing.get_next_send(outcome_at + CLOCK_SKEW, status.entry.last_sent_at)
-    if timing.is_one_off and status.due_at:
-        first_due_at = timing.get_next_send(counts_from, None) or status.due_at
-        status.due_at = None if has_outcome and outcome_at + CLOCK_SKEW >= first_due_at else first_due_at
+def _add_failures(statuses: Sequence[Status]) -> None:
+    """Set `failure`. A run that has both failed and succeeded has been recovered."""
+    failed = {}
+    for status in statuses:
+        schedule = status.entry.schedule
+        success, failure = schedule.success_sent_at, schedule.failure_sent_at
+        if failure and (success is None or failure > success):
+            failed[schedule.pk] = status
+    for pk, error in load_errors([status.entry.schedule for status in failed.values()]).items():
+        if failed_at := failed[pk].entry.schedule.failed_at:
+            failed[pk].failure = Failure(failed_at, error.text, error.letter_id)
 
-    if status.due_at and status.due_at <= now and status.due_at + timing.get_grace(status.due_at) <= now:
+
+def _add_progress(status: Status) -> None:
+    """Set the fields that describe the entry's unfinished runs."""
+    schedule = status.entry.schedule
+    if _is_counted(status.entry, schedule.run_sent_at):
+        if schedule.run_state == RunProgress.RUNNING:
+            status.running_since = schedule.run_state_since
+        elif schedule.run_state == RunProgress.RETRYING:
+            status.retrying_since = schedule.run_state_since
+    if _is_counted(status.entry, schedule.sent_at) and schedule.sent_at != schedule.run_sent_at:
+        status.sent_at = schedule.sent_at
+        status.is_in_inbox = schedule.sent_at == schedule.queued_sent_at
+        status.queue = "" if status.is_in_inbox else schedule.sent_queue or status.queue
+
+
+def _is_counted(entry: Entry, sent_at: datetime | None) -> bool:
+    """Return True if a run was sent since the entry counts. The end of an earlier run may have gone unrecorded."""
+    return sent_at is not None and sent_at + CLOCK_SKEW >= entry.schedule.counts_from
+
+
+def _get_last_send(entry: Entry) -> datetime | None:
+    """Return the time from which beat counts an interval. Beat may forget it when the entry is changed or enabled."""
+    sent_at = entry.schedule.beat_sent_at
+    times = [entry.last_sent_at, sent_at if _is_counted(entry, sent_at) else None]
+    return max(filter(None, times), default=None)
+
+
+def _get_due_time(entry: Entry, *sent_times: datetime | None) -> datetime | None:
+    """Return the first due time that is not covered by the runs that were sent at `sent_times`."""
+    counts_from = entry.schedule.counts_from
+    covered_until = max(filter(None, [counts_from, *sent_times])) + CLOCK_SKEW
+    if not entry.timing.is_one_off:
+        return entry.timing.get_next_send(covered_until, _get_last_send(entry))
+    due_at = entry.timing.get_next_send(counts_from, _get_last_send(entry))
+    return due_at if due_at and due_at > covered_until else None
+
+
+def _judge(status: Status, now: datetime) -> None:
+    """Set `due_at` and the state.
+
+    A failure outranks a later run that is unfinished. Otherwise a frequent entry that always fails after some retries
+    would never be shown as failed.
+    """
+    entry, schedule, timing = status.entry, status.entry.schedule, status.entry.timing
+    due_at = status.due_at = _get_due_time(entry, schedule.success_sent_at, schedule.failure_sent_at)
+    is_active = status.running_since or status.retrying_since
+    get_allowance = timing.get_postponement if is_active else timing.get_grace
+    if due_at and due_at <= now and now - due_at >= get_allowance(due_at):
         status.state = State.MISSED
-    elif has_outcome and outcome_at != status.last_success_at:
+    elif status.failure:
         status.state = State.FAILED
-    elif status.due_at and status.due_at <= now - CLOCK_SKEW:
+        status.is_send_overdue = not is_active and _is_send_overdue(entry, now)
+    elif is_active:
+        status.state = State.RETRYING if status.retrying_since else State.RUNNING
+    elif due_at and due_at <= now - CLOCK_SKEW:
         status.state = State.DUE
-    elif has_outcome:
+    elif _is_counted(entry, schedule.success_sent_at):
         status.state = State.ON_TIME
 
 
-def _apply_activity(statuses: Sequence[Status], now: datetime) -> None:
-    """Replace the state of the entries whose type is paused, or that are late and have an unfinished attempt."""
-    types = {status.job.name for status in statuses if status.job.source == INBOX}
-    paused = {Job(INBOX, name) for name in pauses.get_for_lanes(INBOX, types, now)}
-    late = {status.job for status in statuses if status.state in (State.DUE, State.MISSED)}
-    active: dict[Job, State] = {}
-    if late:
-        for name, is_retrying in handlers.find_attempts({job.name for job in late if job.source == INBOX}, now).items():
-            active[Job(INBOX, name)] = State.RETRYING if is_retrying else State.RUNNING
-        running = TaskDelivery.objects.running().filter(source__in={job.source for job in late}, missed_checks=0)
-        active |= {Job(*job): State.RUNNING for job in running.values_list("source", "task").distinct()}
-    for status in statuses:
-        if status.job in paused:
-            status.state = State.PAUSED
-        elif status.state in (State.DUE, State.MISSED):
-            status.state = active.get(status.job, status.state)
+def _is_send_overdue(entry: Entry, now: datetime) -> bool:
+    schedule = entry.schedule
+    # The task `queues.send` fails without a letter if Celery's failures are not captured.
+    is_unsent = schedule.is_send_failure or (schedule.source == INBOX and schedule.failure_letter_id is None)
+    if not is_unsent or not _is_counted(entry, schedule.failure_sent_at):
+        return False
+    due_at = _get_due_time(entry, schedule.success_sent_at)
+    return due_at is not None and now - due_at >= entry.timing.get_grace(due_at)
 
 
 def _explain(missed: Sequence[Status]) -> None:
     """Set the `cause` of missed entries, following their way from beat to the handler."""
     if not missed:
         return
-    if beat_watch.is_beat_stopped():
-        for status in missed:
-            status.cause = gettext("Celery beat has stopped.")
-        return
-    all_workers = workers.get_workers()
-    queued = handlers.find_queued({status.job.name for status in missed if status.job.source == INBOX})
-    unserved = workers.find_unserved(all_workers, INBOX, queued)
-    queues = _find_queues(missed)
-    captured = task_queues.find_consumed(get_capturing_connectors(), set(queues.values()))
-    consumed = workers.list_consumed_queues(all_workers) | {queue for _source, queue in captured}
+    is_beat_stopped = beat_watch.is_beat_stopped()
     has_beat = beat_watch.get_last_tick() is not None
-
-    for status in missed:
-        queue = status.queue = queues.get(status.entry.schedule.name, "")
-        if not status.job.name:
-            status.cause = gettext("The entry passes no message_type.")
-        elif status.job.source == INBOX and status.job.name in queued:
-            status.cause = _explain_queued(unserved.get(status.job.name))
-        elif queue and queue not in consumed:
-            status.cause = _name_queue(queue)
-        elif not has_beat:
-            status.cause = gettext("Celery beat has never reached a worker.")
+    for status, missing_worker in zip(missed, explain_missing_workers(missed), strict=True):
+        if is_beat_stopped:
+            status.cause = gettext("Celery beat has stopped.")
+        else:
+            status.cause = missing_worker or _explain_last_run(status, has_beat=has_beat)
 
 
-def _explain_queued(unserved_queue: str | None) -> str:
-    """Say why a message that has reached the inbox has not run. `workers.find_unserved` explains the argument."""
-    if unserved_queue is None:
+def _explain_last_run(status: Status, *, has_beat: bool) -> str:
+    schedule = status.entry.schedule
+    if status.is_in_inbox:
         return gettext("Its message waits in the inbox.")
-    return _name_queue(unserved_queue) if unserved_queue else gettext("No running worker handles this type.")
+    if status.sent_at or status.running_since or status.retrying_since:
+        return ""
+    has_outcome = schedule.run_sent_at in (schedule.success_sent_at, schedule.failure_sent_at)
+    if _is_counted(status.entry, schedule.run_sent_at) and not has_outcome:
+        return gettext("Its last run was revoked or ignored, or has expired.")
+    return gettext("No send was recorded.") if has_beat else gettext("Celery beat has never reached a worker.")
 
 
-def _name_queue(queue: str) -> str:
-    return gettext("No running worker is known to consume the Celery queue “%(queue)s”.") % {
-        "queue": display_name(queue)
-    }
-
-
-def _find_queues(statuses: Sequence[Status]) -> dict[str, str]:
-    """Return the Celery queue to which beat sends each entry, by name, where it is known."""
-    schedules = [status.entry.schedule for status in statuses]
-    reported = task_queues.load_routes(get_capturing_connectors(), {schedule.task for schedule in schedules})
-    routes = list_routes(app_or_default()) | {task: queue for (_source, task), queue in reported.items()}
-    return {each.name: each.queue or routes.get(each.task, "") for each in schedules if each.queue is not None}
+def explain_missing_workers(statuses: Sequence[Status]) -> list[str]:
+    """Return a masked sentence for each status whose Celery queue or handler has no worker, and "" for the others."""
+    all_workers = workers.get_workers()
+    captured = task_queues.find_consumed(get_capturing_connectors(), {status.queue for status in statuses})
+    consumed = workers.list_consumed_queues(all_workers) | {queue for _source, queue in captured}
+    types = {status.job.name for status in statuses if status.job.source == INBOX}
+    unserved = workers.find_unserved(all_workers, INBOX, types)
+    sentences = []
+    for status in statuses:
+        handler_queue = unserved.get(status.job.name) if status.job.source == INBOX else None
+        queue = status.queue if status.queue and status.queue not in consumed else handler_queue
+        if queue:
+            sentence = gettext("No running worker is known to consume the Celery queue “%(queue)s”.")
+            sentences.append(sentence % {"queue": display_name(queue)})
+        else:
+            sentences.append("" if handler_queue is None else gettext("No running worker handles this type."))
+    return sentences

@@ -5,6 +5,7 @@ from secrets import token_hex
 import pytest
 from django.db.models.functions import Now
 
+from deadletters.common.scheduled_runs import CAPABILITY
 from deadletters.contrib.alerts.models import AlertKind, AlertRule
 from deadletters.models import CeleryQueue, QueueProblem, RemoteSource, SourceWorker
 from tests.support.admin_rows import admin_url
@@ -21,6 +22,7 @@ def workers(timeline, settings):
     settings.DEADLETTERS = settings.DEADLETTERS | {"CONNECTORS": CAPTURE}
     add_worker("celery", "celery")
     add_worker("billing", "celery")
+    SourceWorker.objects.update(checks=[CAPABILITY])
 
 
 def measure(timeline, lengths, source="billing", names=("mail",), step=1):

@@ -1,4 +1,4 @@
-"""A beat entry is missed if its job has no success, and nothing accounts for that."""
+"""A beat entry is missed if none of its own runs accounts for a due time."""
 
 import json
 from datetime import UTC, datetime, timedelta
@@ -8,27 +8,34 @@ import pytest
 from celery.schedules import crontab
 from django_celery_beat.models import ClockedSchedule, CrontabSchedule, IntervalSchedule, PeriodicTask
 
+from deadletters.common.scheduled_runs import CAPABILITY, Step
 from deadletters.connectors.celery.heartbeats import save_heartbeat
 from deadletters.connectors.celery.task_counts import add_counts, delete_old_counts, read_latest
-from deadletters.models import DeadLetter, Schedule, TaskCount, TaskDelivery
+from deadletters.models import Schedule, TaskCount, TaskDelivery
 from deadletters.monitoring.schedules import entries
+from deadletters.monitoring.schedules.status import list_statuses
 from deadletters.recovery import restores
 from queues import Delay, Terminal, handles, send
-from queues.core.messages import stream_uuid
 from queues.maintenance import beat_watch
-from queues.models import DueWork, InboxMessage, Stream
+from queues.models import DueWork
 from queues.store.controls import database_now
-from queues.tasks import send as send_task
 from tests.support.clock import advance
 from tests.support.draining import drain
-from tests.support.queued import create_message, create_pause, create_worker, from_now, lease_columns
+from tests.support.queued import create_pause, create_worker, from_now
 from tests.support.schedules import (
     CAPTURE,
     CARTS,
     count_from,
+    count_success,
     create_row,
+    create_run_letter,
     get_states,
     get_status,
+    record_failure,
+    record_retry,
+    record_send,
+    record_start,
+    record_step,
     record_success,
     sends,
     start_beat,
@@ -38,7 +45,7 @@ pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("handlers")]
 
 REPORT = "shop.build_report"
 SIX = datetime(2026, 5, 4, 6, tzinfo=UTC)
-HOUR, MINUTE = timedelta(hours=1), timedelta(minutes=1)
+DAY, HOUR, MINUTE = timedelta(days=1), timedelta(hours=1), timedelta(minutes=1)
 
 
 @pytest.fixture
@@ -50,23 +57,29 @@ def missed():
 
 
 @pytest.fixture
+def daily():
+    """An entry that is first due at `SIX`."""
+    start_beat({"carts": sends(schedule=crontab(minute=0, hour=6))})
+    count_from(SIX - 2 * HOUR)
+
+
+@pytest.fixture
+def uses_rows():
+    start_beat({}, uses_rows=True)
+
+
+@pytest.fixture
 def capture(settings):
     settings.DEADLETTERS = {"CONNECTORS": CAPTURE}
 
 
-def handle(error=None, **options):
-    def handler(message):
-        if error:
-            raise error
-
-    handles(CARTS, **options)(handler)
-    send(CARTS, {})
-    drain()
-
-
 def start_capturing_worker(**status):
-    save_heartbeat("celery", worker_id=uuid4(), routes={REPORT: "reports"}, **status)
+    save_heartbeat("celery", worker_id=uuid4(), routes={REPORT: "reports"}, checks=[CAPABILITY], **status)
     entries.update()
+
+
+def start_drainer(**metadata):
+    create_worker(metadata={"types": [CARTS], CAPABILITY: True, **metadata})
 
 
 def test_only_the_projects_own_entries_are_stored_and_without_their_arguments():
@@ -96,70 +109,198 @@ def test_only_the_projects_own_entries_are_stored_and_without_their_arguments():
         (SIX, SIX + 25 * HOUR, "missed"),
     ],
 )
-def test_due_time_is_judged_after_its_grace(success_at, now, state):
-    start_beat({"carts": sends(schedule=crontab(minute=0, hour=6))})
-    count_from(SIX - 2 * HOUR)
+def test_due_time_is_judged_after_its_grace(daily, success_at, now, state):
     if success_at:
-        record_success(success_at)
+        record_success(at=success_at)
 
     assert get_status(now).state == state
 
 
-def test_only_the_handlers_return_is_a_success(missed):
-    send_task.apply(args=[CARTS, {}])
-    add_counts("celery", {"queues.send": {"succeeded": 1}, CARTS: {"succeeded": 1}})
+def test_entries_of_one_task_are_judged_apart(capture):
+    start_beat({name: {"task": REPORT, "schedule": 3600} for name in ("healthy", "no worker", "lost", "raises")})
+    start_capturing_worker(destinations=["reports"])
+    count_from(from_now(hours=-3))
+    beat_watch.record_tick()
+
+    record_success("healthy")
+    record_send("no worker", queue="mail")
+    record_send("lost", queue="reports")
+    record_failure("raises")
+    add_counts("celery", {REPORT: {"succeeded": 1}})
+    TaskDelivery.objects.create(key=uuid4(), source="celery", task=REPORT, record=b"{}")
+
+    assert get_states() == {"healthy": "on_time", "no worker": "missed", "lost": "missed", "raises": "failed"}
+    lost, no_worker, *_others = list_statuses(database_now())
+    assert (lost.queue, lost.cause) == ("reports", "")
+    assert no_worker.queue == "mail"
+    assert "“mail”" in no_worker.cause
+
+
+def test_letter_fails_only_its_own_entry():
+    start_beat({"fails": sends(), "later": sends(schedule=13 * 3600)})
+
+    letter_id = create_run_letter("fails", error="KeyError: total")
+
+    assert get_states() == {"fails": "failed", "later": "not_due"}
+    failed, later = list_statuses(database_now())
+    assert (failed.failure.error, failed.failure.letter_id) == ("KeyError: total", letter_id)
+    assert later.failure is None
+
+
+@pytest.mark.parametrize("error", [None, Terminal("no"), KeyError("total"), Delay(30 * 86_400)], ids=repr)
+def test_other_message_of_the_type_accounts_for_nothing(missed, error):
+    @handles(CARTS)
+    def handler(message):
+        if error:
+            raise error
+
+    send(CARTS, {})
+    drain()
+
     assert get_status().state == "missed"
+    assert get_status().last_success_at is None
 
-    handle()
 
-    assert get_status().state == "on_time"
+@pytest.mark.parametrize("step", [Step.STARTED, Step.SUCCEEDED, Step.FAILED])
+def test_recovery_of_mondays_letter_does_not_account_for_later_days(daily, step):
+    create_run_letter(sent_at=SIX)
+    thursday = SIX + 3 * DAY + 2 * HOUR
+
+    record_step(step, at=thursday, sent_at=SIX)
+
+    assert get_status(thursday).state == "missed"
+    assert get_status(thursday).due_at == SIX + DAY
 
 
 @pytest.mark.parametrize(
-    ("error", "state"), [(Terminal("no"), "failed"), (KeyError("total"), "retrying"), (Delay(7200), "retrying")]
+    ("success_day", "failure_day", "state"), [(0, 1, "failed"), (1, 1, "on_time"), (1, 0, "on_time")]
 )
-def test_failure_or_retry_accounts_for_a_due_time(missed, error, state):
-    handle(error)
+@pytest.mark.parametrize("success_hours", [26, 28])
+def test_newest_run_decides_whichever_outcome_came_last(daily, success_day, failure_day, state, success_hours):
+    record_success(at=SIX + success_hours * HOUR, sent_at=SIX + success_day * DAY)
+    record_failure(at=SIX + 27 * HOUR, sent_at=SIX + failure_day * DAY)
 
-    assert get_status().state == state
-
-
-def test_failure_accounts_only_for_the_times_before_it_even_if_its_letter_fails_again(missed):
-    handle(Terminal("no"))
-    advance(hours=3)
-    assert get_status().state == "missed"
-
-    DeadLetter.objects.update(dead_lettered_at=database_now())
-    add_counts("wh_inbox", {CARTS: {"failed": 1}})
-    create_message(message_type=CARTS, dead_letter_id=DeadLetter.objects.get().pk, **lease_columns())
-
-    assert get_status().state == "missed"
+    assert get_status(SIX + 30 * HOUR).state == state
 
 
-def test_failure_without_a_letter_accounts_for_a_due_time(missed):
-    add_counts("wh_inbox", {CARTS: {"failed": 1}})
+@pytest.mark.parametrize(("record", "state"), [(record_start, "running"), (record_retry, "retrying")])
+@pytest.mark.parametrize(("seconds", "hours"), [(300, 1), (6 * 3600, 6), (86_400, 24), (30 * 86_400, 24)])
+def test_unfinished_run_postpones_a_miss_by_the_interval_between_an_hour_and_a_day(record, state, seconds, hours):
+    start_beat({"carts": sends(schedule=seconds)})
+    count_from(SIX - 40 * DAY)
+    before = SIX - timedelta(seconds=seconds)
+    record_send(at=before)
+    record_success(at=before)
+    record_send(at=SIX)
+    record(at=SIX + MINUTE, sent_at=SIX)
 
-    assert get_status().state == "failed"
+    assert get_status(SIX + hours * HOUR - MINUTE).state == state
+
+    status = get_status(SIX + hours * HOUR)
+    assert status.state == "missed"
+    assert getattr(status, f"{state}_since") == SIX + MINUTE
 
 
-def test_retry_that_no_worker_takes_accounts_for_nothing(missed):
-    handle(KeyError("total"))
-    advance(hours=1)
+def test_later_runs_that_hang_too_postpone_nothing(daily):
+    record_start(at=SIX)
+    record_start(at=SIX + DAY)
 
-    assert get_status().state == "missed"
+    assert get_status(SIX + DAY + MINUTE).state == "missed"
 
 
-@pytest.mark.parametrize("stream", [None, "carts"])
-def test_running_message_accounts_for_a_due_time_and_a_waiting_one_does_not(missed, stream):
-    send(CARTS, {}, stream=stream)
-    assert get_status().state == "missed"
+def test_slow_run_postpones_a_miss_while_the_next_waits_in_its_stream():
+    start_beat({"carts": sends(schedule=300)})
+    count_from(SIX - 5 * MINUTE)
+    record_start(at=SIX)
+    record_step(Step.QUEUED, at=SIX + 25 * MINUTE)
 
-    if stream:
-        Stream.objects.create(queue="wh_inbox", stream_id=stream_uuid(stream), due_at=from_now(), **lease_columns())
-    else:
-        InboxMessage.objects.update(**lease_columns())
+    status = get_status(SIX + 29 * MINUTE)
 
-    assert get_status().state == "running"
+    assert (status.state, status.running_since, status.sent_at) == ("running", SIX, SIX + 25 * MINUTE)
+
+
+def test_entry_that_fails_after_its_retries_stays_failed_while_the_next_run_retries():
+    start_beat({"carts": sends(schedule=300)})
+    count_from(SIX - HOUR)
+    create_run_letter(sent_at=SIX)
+    record_retry(at=SIX + 30 * MINUTE)
+
+    assert get_status(SIX + 31 * MINUTE).state == "failed"
+
+
+def test_run_from_before_a_restore_postpones_nothing(daily):
+    record_start(at=SIX - 3 * DAY)
+
+    status = get_status(SIX + HOUR)
+
+    assert (status.state, status.running_since) == ("missed", None)
+
+
+def test_run_that_has_not_started_names_its_queue_and_postpones_nothing(daily):
+    record_send(at=SIX, queue="slow")
+
+    for now, state in [(SIX + 5 * MINUTE, "due"), (SIX + HOUR, "missed")]:
+        status = get_status(now)
+        assert (status.state, status.sent_at, status.queue) == (state, SIX, "slow")
+
+    record_start(at=SIX + HOUR, sent_at=SIX)
+
+    assert get_status(SIX + HOUR).sent_at is None
+
+
+@pytest.mark.parametrize("step", [Step.NOT_SENT, Step.FAILED], ids=["beat", "queues.send without capture"])
+def test_send_that_fails_is_overdue_after_the_grace(daily, step):
+    record_step(step, at=SIX, error="TypeError: unexpected keyword")
+
+    status = get_status(SIX + 59 * MINUTE)
+    assert (status.state, status.failure) == ("failed", (SIX, "TypeError: unexpected keyword", None))
+    assert not status.is_send_overdue
+    assert get_status(SIX + HOUR).is_send_overdue
+
+
+def test_failure_with_a_letter_is_not_overdue(daily):
+    create_run_letter(sent_at=SIX)
+
+    assert not get_status(SIX + 2 * HOUR).is_send_overdue
+
+
+def test_manual_run_does_not_move_the_next_run():
+    start_beat({"carts": sends()})
+    count_from(SIX - HOUR)
+    record_send(at=SIX)
+    record_step(Step.SENT_MANUALLY, at=SIX + 20 * MINUTE)
+    record_success(at=SIX + 20 * MINUTE)
+
+    assert get_status(SIX + 30 * MINUTE).get_next_run(SIX + 30 * MINUTE) == SIX + HOUR
+
+
+def test_interval_restarts_when_a_row_is_enabled_again(uses_rows):
+    create_row()
+    entries.update()
+    record_send(at=SIX)
+    record_success(at=SIX)
+    count_from(SIX + 50 * MINUTE)  # Disabling a row clears its `last_run_at`.
+
+    assert get_status(SIX + 2 * HOUR + 30 * MINUTE).state == "due"
+
+
+def test_entry_of_an_earlier_version_is_watched_once_beat_and_the_workers_are_upgraded():
+    start_beat({"carts": sends()})
+    Schedule.objects.update(app="", reported_at=None, has_current_beat=False, has_current_workers=False)
+    worker = create_worker(metadata={"types": [CARTS], "generation": "old"})
+    count_from(from_now(days=-3))
+    assert get_status().state == "not_watched"
+    assert "beat" in get_status().cause
+
+    start_beat({"carts": sends()})
+    assert get_status(from_now(days=1)).state == "not_watched"
+    assert "workers" in get_status().cause
+
+    worker.delete()
+    start_drainer(generation="new")
+    entries.update()
+    assert get_status().state == "not_due"
+    assert get_status(from_now(hours=3)).state == "missed"
 
 
 @pytest.mark.parametrize(("value", "state"), [("", "paused"), (CARTS, "paused"), ("other.Type", "missed")])
@@ -192,7 +333,7 @@ def test_entry_counts_from_a_restore(missed, operator):
     assert get_status().state == "not_due"
 
 
-def test_row_is_read_at_once_and_counts_from_when_it_was_enabled():
+def test_row_is_read_at_once_and_counts_from_when_it_was_enabled(uses_rows):
     create_row()
     assert get_states() == {"carts": "not_due"}
     entries.update()
@@ -216,12 +357,12 @@ def test_row_takes_over_from_a_reported_entry_when_the_scheduler_changes(missed)
     create_row(enabled=False)
     assert get_states() == {"carts": "missed"}
 
-    entries.report(None, uses_rows=True)
+    start_beat({}, uses_rows=True)
 
     assert get_states() == {"carts": "disabled"}
 
 
-def test_rows_that_beat_does_not_send_are_not_missed():
+def test_rows_that_beat_does_not_send_are_not_missed(uses_rows):
     create_row("expired", expires=from_now(hours=-1))
     create_row("starts later", start_time=from_now(days=2))
     create_row("30 February", crontab=CrontabSchedule.objects.create(day_of_month="30", month_of_year="2"))
@@ -241,7 +382,7 @@ def test_rows_that_beat_does_not_send_are_not_missed():
 @pytest.mark.parametrize(
     ("period", "days", "state"), [("weeks", 6, "not_due"), ("weeks", 8, "missed"), ("months", 40, "not_watched")]
 )
-def test_row_can_have_a_period_that_the_admin_does_not_offer(period, days, state):
+def test_row_can_have_a_period_that_the_admin_does_not_offer(uses_rows, period, days, state):
     create_row(interval=IntervalSchedule.objects.create(every=1, period=period))
     entries.update()
 
@@ -252,7 +393,7 @@ def test_row_can_have_a_period_that_the_admin_does_not_offer(period, days, state
     ("ran_days_ago", "starts_in_hours", "due_in_hours"),
     [(1, 1, 6 * 24), (1, -1, 6 * 24), (1, 10 * 24, 10 * 24), (9, 1, 1), (None, 1, 1)],
 )
-def test_start_time_does_not_shorten_an_interval(ran_days_ago, starts_in_hours, due_in_hours):
+def test_start_time_does_not_shorten_an_interval(uses_rows, ran_days_ago, starts_in_hours, due_in_hours):
     now = database_now()
     create_row(
         interval=IntervalSchedule.objects.create(every=7, period="days"),
@@ -271,17 +412,18 @@ def test_start_time_does_not_shorten_an_interval(ran_days_ago, starts_in_hours, 
 
 
 @pytest.mark.parametrize("is_clocked", [True, False])
-def test_one_off_is_due_once(is_clocked):
-    schedule = {"clocked": ClockedSchedule.objects.create(clocked_time=from_now(hours=1))} if is_clocked else {}
+def test_one_off_is_due_once(uses_rows, is_clocked):
+    schedule = {"clocked": ClockedSchedule.objects.create(clocked_time=SIX)} if is_clocked else {}
     create_row(one_off=True, **schedule)
     entries.update()
-    record_success(from_now(minutes=5))  # Another call of the type.
-    assert get_status(from_now(hours=3)).state == "missed"
+    count_from(SIX - HOUR)
+    record_success(at=SIX - 30 * MINUTE)  # A manual run.
+    assert get_status(SIX + 2 * HOUR).state == "missed"
 
-    record_success(from_now(minutes=61))
+    record_success(at=SIX)
 
-    assert get_status(from_now(days=3)).state == "on_time"
-    assert get_status(from_now(days=3)).get_next_run(from_now(days=3)) is None
+    assert get_status().state == "on_time"
+    assert get_status().get_next_run(database_now()) is None
 
 
 def test_task_is_watched_from_when_a_worker_registers_it_and_stays_watched(capture):
@@ -298,10 +440,7 @@ def test_task_is_watched_from_when_a_worker_registers_it_and_stays_watched(captu
     start_beat({"report": {"task": REPORT, "schedule": 3600}})
     assert get_status().state == "missed"
 
-    TaskDelivery.objects.create(key=uuid4(), source="celery", task=REPORT, record=b"{}")
-    assert get_status().state == "running"
-
-    add_counts("celery", {REPORT: {"logged_error": 1}})
+    record_success("report")
     assert get_status().state == "on_time"
 
 
@@ -327,13 +466,13 @@ def test_task_of_another_service_is_neither_watched_nor_counted():
 @pytest.mark.parametrize(("queues", "is_named"), [(["inbox"], True), (["inbox", "celery"], False)])
 def test_cause_names_the_queue_without_a_worker(missed, queues, is_named):
     beat_watch.record_tick()
-    create_worker(metadata={"types": [CARTS], "consumed_queues": queues})
+    start_drainer(consumed_queues=queues)
 
     assert ("“celery”" in get_status().cause) == is_named
 
 
 @pytest.mark.parametrize(("queues", "is_named"), [(["celery"], True), (["reports"], False)])
-def test_cause_follows_the_route_of_a_rows_task(capture, queues, is_named):
+def test_cause_follows_the_route_of_a_rows_task(capture, uses_rows, queues, is_named):
     create_row(task=REPORT)
     start_capturing_worker(destinations=queues)
     count_from(from_now(hours=-3))
@@ -343,10 +482,22 @@ def test_cause_follows_the_route_of_a_rows_task(capture, queues, is_named):
 
 
 def test_cause_names_the_handlers_own_queue_once_the_message_is_in_the_inbox(missed):
-    create_worker(metadata={"types": [CARTS], "dedicated_types": {CARTS: "slow"}, "celery_queues": ["inbox"]})
-    send(CARTS, {})
+    start_drainer(dedicated_types={CARTS: "slow"}, celery_queues=["inbox"])
+    record_step(Step.QUEUED)
 
     assert "“slow”" in get_status().cause
+
+
+@pytest.mark.parametrize(
+    ("step", "words"), [(None, "No send"), (Step.QUEUED, "inbox"), (Step.ENDED, "revoked"), (Step.FAILED, "No send")]
+)
+def test_cause_says_how_far_the_last_run_got(missed, step, words):
+    beat_watch.record_tick()
+    start_drainer(consumed_queues=["celery"], celery_queues=["inbox"])
+    if step:
+        record_step(step, at=from_now(minutes=-150))
+
+    assert words in get_status().cause
 
 
 def test_cause_names_a_stopped_beat(missed):
@@ -355,15 +506,13 @@ def test_cause_names_a_stopped_beat(missed):
     assert "beat has stopped" in get_status().cause
 
 
-def test_last_success_outlives_the_counts(capture):
-    start_beat({"report": {"task": REPORT, "schedule": crontab(minute=0, hour=0, day_of_month=1)}})
-    start_capturing_worker()
+def test_handlers_last_success_outlives_the_counts():
     latest = from_now(days=-20)
     for at in (from_now(days=-50), latest):
-        for source, name in [("celery", REPORT), ("wh_inbox", CARTS), ("celery", "shop.unscheduled")]:
-            record_success(at, name, source)
+        count_success(at)
+        count_success(at, REPORT, "celery")
 
     delete_old_counts()
 
-    assert sorted(TaskCount.objects.values_list("task", "last_success_at")) == [(CARTS, latest), (REPORT, latest)]
+    assert list(TaskCount.objects.values_list("task", "last_success_at")) == [(CARTS, latest)]
     assert read_latest([("wh_inbox", CARTS)])["wh_inbox", CARTS].success_at == latest

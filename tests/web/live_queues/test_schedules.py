@@ -12,8 +12,7 @@ from django_celery_beat.models import ClockedSchedule, CrontabSchedule, Interval
 from deadletters.connectors.celery.task_counts import add_counts
 from deadletters.models import TaskCount
 from deadletters.monitoring.metrics import DatabaseCollector
-from deadletters.monitoring.schedules import entries
-from queues import Terminal, handles, send
+from queues import handles, send
 from queues.core.messages import stream_uuid
 from queues.models import InboxMessage, Stream
 from tests.support.clock import advance
@@ -21,7 +20,15 @@ from tests.support.draining import drain
 from tests.support.factories import create_user
 from tests.support.html import get_links, get_text, select, select_one
 from tests.support.queued import block_stream, create_message, create_pause, from_now, lease_columns
-from tests.support.schedules import CARTS, create_row, record_success, sends, start_beat
+from tests.support.schedules import (
+    CARTS,
+    count_success,
+    create_row,
+    create_run_letter,
+    record_success,
+    sends,
+    start_beat,
+)
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("handlers")]
 
@@ -42,17 +49,12 @@ def test_tab_exists_only_for_a_project_with_entries(page):
 
 
 def test_faults_come_first_and_each_row_describes_its_entry(page):
-    @handles("c.Fails")
-    def fail(message):
-        raise Terminal("no")
-
     nightly = sends("a.Works", crontab(minute=0, hour=6))
     unknown = {"task": "shop.report", "schedule": type("Workdays", (crontab,), {})()}
     start_beat({"a": nightly, "b": unknown, "c": sends("c.Fails"), "d": sends()}, "Europe/Oslo")
     advance(hours=3)
-    add_counts("wh_inbox", {"a.Works": {"succeeded": 1}})
-    send("c.Fails", {})
-    drain()
+    record_success("a")
+    create_run_letter("c")
 
     rows = select(page.get(URL), ".schedules tbody tr")
 
@@ -83,6 +85,7 @@ def test_rows_that_are_never_due_are_listed(page):
     create_row("30 February", crontab=CrontabSchedule.objects.create(day_of_month="30", month_of_year="2"))
     create_row("sunrise", solar=SolarSchedule.objects.create(event="sunrise", latitude=1, longitude=2))
     create_row("bad arguments", kwargs="{not JSON")
+    start_beat({}, uses_rows=True)
 
     chips = [get_text(chip) for chip in select(page.get(URL), ".schedules .chip")]
 
@@ -106,6 +109,8 @@ def test_500_entries_take_as_many_queries_as_two(page):
     def count_queries(size):
         start_beat({f"job {n}": sends(f"jobs.Job{n}", crontab(minute=n % 60)) for n in range(size)})
         advance(hours=3)
+        for number in range(0, size, 25):
+            create_run_letter(f"job {number}", sent_at=from_now(minutes=-170))
         with CaptureQueriesContext(connection) as queries:
             assert page.get(URL).status_code == 200
             assert len(read_gauge("schedule_missed")) == size
@@ -121,7 +126,7 @@ def test_gauge_covers_the_watched_entries():
     create_row("missed")
     create_row("disabled", enabled=False)
     create_row("not watched", task="shop.report")
-    entries.update()
+    start_beat({}, uses_rows=True)
     advance(hours=3)
     create_row("new")
 
@@ -140,7 +145,7 @@ def test_drainer_times_its_handlers():
 
 def test_queues_shows_the_mean_time_and_the_last_success_even_of_a_monthly_type(page):
     handles("a.Monthly")(lambda message: None)
-    record_success(from_now(days=-20), "a.Monthly")
+    count_success(from_now(days=-20), "a.Monthly")
     TaskCount.objects.update(timed_attempts=1, duration_ms=90_000)
     add_counts("wh_inbox", {"b.Busy": {"succeeded": 8}})  # From a build that does not time its handlers.
     add_counts("wh_inbox", {"b.Busy": {"succeeded": 2, "timed_attempts": 2, "duration_ms": 50}})
@@ -157,7 +162,7 @@ def test_handlers_gauges_have_no_label_from_a_message():
     create_message(message_type="from.Sender", scheduled_for=from_now(minutes=-9))
     assert read_gauge("handler_last_success_timestamp_seconds")[CARTS] == 0
 
-    record_success(at := from_now(days=-20))
+    count_success(at := from_now(days=-20))
 
     assert read_gauge("handler_last_success_timestamp_seconds")[CARTS] == at.timestamp()
     assert "from.Sender" not in read_gauge("handler_wait_seconds")
