@@ -142,11 +142,7 @@ def _is_suppressed(status: Status, outages: Mapping[str, datetime], now: datetim
 
 
 def _describe_missed(key: str, statuses: Sequence[Status]) -> Finding:
-    lines = [
-        f"{_name(status)} was due at {format_time(status.due_at)}. {mask_name(_get_cause(status))}".strip()
-        for status in statuses
-        if status.due_at
-    ]
+    lines = [_describe_entry(status) for status in statuses]
     subject = _name(statuses[0]) if len(statuses) == 1 else f"{len(statuses):,} schedules"
     return Finding(
         key=key,
@@ -158,10 +154,20 @@ def _describe_missed(key: str, statuses: Sequence[Status]) -> Finding:
     )
 
 
-def _get_cause(status: Status) -> str:
+def _describe_entry(status: Status) -> str:
+    """Return the notification's line about an entry: when it was due, and what is known about its run."""
     if status.is_send_overdue and status.failure:
-        return f"Beat could not send it. {excerpt(status.failure.error, MAX_ERROR_LENGTH)}"
-    return status.cause
+        error = excerpt(mask_name(status.failure.error), MAX_ERROR_LENGTH)
+        return f"{_name(status)} could not be sent at {format_time(status.failure.at)}. {error}"
+    sentences = [f"{_name(status)} was due at {format_time(status.due_at)}." if status.due_at else _name(status)]
+    if status.running_since:
+        sentences.append(f"It has been running since {format_time(status.running_since)}.")
+    elif status.retrying_since:
+        sentences.append(f"It has been retrying since {format_time(status.retrying_since)}.")
+    elif status.sent_at:
+        queue = f" to the queue “{mask_name(status.queue)}”" if status.queue else ""
+        sentences.append(f"It was sent{queue} at {format_time(status.sent_at)}, and has not started.")
+    return " ".join([*sentences, mask_name(status.cause)]).strip()
 
 
 def _name(status: Status) -> str:
