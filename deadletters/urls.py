@@ -145,6 +145,7 @@ urlpatterns = [
     path("queues/destinations/retry", queues.retry_destination, name="destination_retry"),
     path("queues/retire", subscriptions.retire, name="subscription_retire"),
     path("queues/schedules/", schedules.schedule_list, name="schedule_list"),
+    path("queues/schedules/<slug:schedule_key>/run", schedules.run_schedule, name="schedule_run"),
     path("queues/workers/", queues.worker_list, name="worker_list"),
     path("queues/many", message_bulk.apply, name="message_bulk_apply"),
     path("queues/<deadletters_source:source>/many", message_bulk.confirm, name="message_bulk_confirm"),

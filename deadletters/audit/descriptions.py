@@ -139,6 +139,10 @@ ACTIONS = {
     "beat_task_changed": (gettext_lazy("Change periodic task"), gettext_lazy("Changed the periodic task “%(name)s”")),
     "beat_task_deleted": (gettext_lazy("Delete periodic task"), gettext_lazy("Deleted the periodic task “%(name)s”")),
     "beat_task_run": (gettext_lazy("Run periodic task"), gettext_lazy("Requested a run of the task “%(name)s”")),
+    "beat_task_run_failed": (
+        gettext_lazy("Run periodic task: error"),
+        gettext_lazy("Got no confirmation that the task “%(name)s” was sent"),
+    ),
     "beat_schedule_added": (gettext_lazy("Add schedule"), gettext_lazy("Added the schedule “%(name)s”")),
     "beat_schedule_changed": (gettext_lazy("Change schedule"), gettext_lazy("Changed a schedule to “%(name)s”")),
     "beat_schedule_deleted": (gettext_lazy("Delete schedule"), gettext_lazy("Deleted the schedule “%(name)s”")),

@@ -132,6 +132,7 @@ ACCESS_RULES = {
     "subscription_retire": form_page(permissions.TRIAGE),
     "worker_list": page(),
     "schedule_list": page(),
+    "schedule_run": form_page(permissions.RECOVER),
     "source_list": page(),
     "source_add": page_action(permissions.ADD_SOURCE),
     "source_detail": page(),

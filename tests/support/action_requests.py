@@ -204,6 +204,7 @@ REQUEST_BUILDERS = {
     "stream_unblock": stream_request,
     "destination_retry": destination_request,
     "subscription_retire": retire_request,
+    "schedule_run": lambda _page, _letter: (get_url("schedule_run"), {"version": 0}),
     "message_run_now": message_request("message_run_now"),
     "message_stop": message_request("message_stop"),
     "message_dead_letter": message_request("message_dead_letter"),

@@ -20,6 +20,8 @@ AMPLE_SECONDS = 600
 
 _BUDGETS = (
     "deadletters.contrib.alerts.incidents.check.CHECK_SECONDS",
+    "deadletters.client.sending.queue_probe.PROBE_SECONDS",
+    "deadletters.connectors.celery.queue_probes.TIMEOUT_SECONDS",
     "deadletters.client.sending.reporter.SEND_SECONDS",
     "deadletters.client.sending.unsent.READ_SECONDS",
     "deadletters.connectors.celery.reception.WRITE_TIMEOUT_SECONDS",
@@ -51,6 +53,7 @@ _BUDGETS = (
     "deadletters.recovery.scheduler.RUN_LOCK_SECONDS",
     "deadletters.recovery.snapshot.TIMEOUT_SECONDS",
     "deadletters.recovery.window.REFILL_SECONDS",
+    "deadletters.monitoring.schedules.sending.PUBLISH_SECONDS",
     "deadletters.monitoring.task_patterns.MATCH_SECONDS",
     "deadletters.standalone.fair_queue.MAX_WAIT_SECONDS",
     "deadletters.subjects.fields.SAMPLE_SECONDS",

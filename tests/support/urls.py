@@ -13,10 +13,13 @@ from django.urls import URLPattern, reverse
 from deadletters import urls
 from deadletters.groups import rollup
 from deadletters.models import DeadLetter, FailureGroup, Note, RecoveryPolicy, RecoveryRun, RemoteSource, SavedView
+from deadletters.monitoring.schedules import entries, run_now
 from queues.core.payloads import EncodedPayload
 from queues.models import InboxMessage, SourcePause
+from queues.store.controls import database_now
 from tests.support.factories import create_letter, create_run
 from tests.support.rows import insert_row
+from tests.support.schedules import create_row
 
 SECRET = "the secret of the letter"
 """A marker in the sample rows' errors and reasons, used to detect leaks to unauthorized users."""
@@ -113,6 +116,13 @@ def view() -> SavedView:
     return existing or SavedView.objects.create(name="night shift", is_shared=True, **defaults)
 
 
+def schedule_key() -> str:
+    if not (found := entries.list_entries(database_now())):
+        create_row(queue="unconsumed")
+        found = entries.list_entries(database_now())
+    return run_now.get_key(found[0].schedule)
+
+
 PARAM_FACTORIES: dict[str, Callable[[], Any]] = {
     "name": lambda: "groups",  # an overview section
     "dead_letter_id": lambda: letter().pk,
@@ -124,6 +134,7 @@ PARAM_FACTORIES: dict[str, Callable[[], Any]] = {
     "source_name": lambda: RemoteSource.objects.get_or_create(name="billing")[0].name,
     "message_id": message_id,
     "pause_id": lambda: pause().pk,
+    "schedule_key": schedule_key,
     "policy_id": lambda: policy().pk,
     "extension": lambda: "csv",
     "note_id": lambda: note().pk,

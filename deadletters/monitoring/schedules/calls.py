@@ -43,7 +43,7 @@ def get_call_digest(item: Mapping[str, Any]) -> str:
     """
     try:
         text = json.dumps(_normalize(Call.from_item(item)))
-    except Exception:  # noqa: BLE001 - pickling an argument runs the project's code
+    except Exception:  # Pickling an argument runs the project's code.
         return ""
     return salted_hmac("deadletters.schedule", text, algorithm="sha256").hexdigest()
 

@@ -53,6 +53,8 @@ PAGE_URL_NAMES = {
     "message_list",
     "message_detail",
     "blocked_stream_list",
+    "schedule_list",
+    "schedule_run",
     "worker_list",
     "source_list",
     "source_detail",

@@ -1,22 +1,29 @@
-"""The Schedules tab, which lists the project's beat entries with their faults first."""
+"""The Schedules tab, which lists the project's beat entries with their faults first, and its action Run now."""
 
 from collections import Counter
+from collections.abc import Sequence
+from datetime import datetime
+from http import HTTPStatus
 
+from django import forms
+from django.contrib import messages
 from django.core.paginator import Paginator
-from django.http import HttpRequest, HttpResponse
-from django.shortcuts import render
-from django.urls import reverse
-from django.views.decorators.http import require_safe
+from django.http import Http404, HttpRequest, HttpResponse
+from django.shortcuts import redirect, render
+from django.views.decorators.http import require_http_methods, require_safe
 
 from deadletters.base import permissions
-from deadletters.base.filters.fields import MAX_TEXT
-from deadletters.letters.queries.sources import get_filter_value
+from deadletters.base.fields import ReasonField
+from deadletters.base.source_permissions import get_allowed_sources
+from deadletters.monitoring.schedules import run_now, sending
 from deadletters.monitoring.schedules.entries import MAX_ENTRIES
-from deadletters.monitoring.schedules.status import Job, State, list_statuses
+from deadletters.monitoring.schedules.letters import find_open_letters
+from deadletters.monitoring.schedules.status import State, Status, list_statuses
 from deadletters.web.common.decorators import require_permission
+from deadletters.web.common.forms import ActionForm
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params
-from queues.masking.text import mask_text
+from queues.maintenance import beat_watch
 from queues.store.controls import database_now
 
 PAGE_SIZE = 50
@@ -30,6 +37,11 @@ CHIP_CLASSES = {
 }
 
 
+class RunNowForm(ActionForm):
+    version = forms.IntegerField(widget=forms.HiddenInput, min_value=0)
+    reason = ReasonField()
+
+
 @require_permission(permissions.VIEW)
 @require_safe
 @allow_params("after")
@@ -38,29 +50,82 @@ def schedule_list(request: HttpRequest) -> HttpResponse:
     now = database_now()
     statuses = list_statuses(now)
     page = Paginator(statuses, PAGE_SIZE).get_page(request.GET.get("after"))
-    rows = [
-        {
-            "status": status,
-            "chip_class": CHIP_CLASSES.get(status.state, ""),
-            "next_run_at": status.get_next_run(now),
-            "letters_url": _get_letters_url(status.job),
-        }
-        for status in page
-    ]
+    beat_seen_at = _find_beat_silence(statuses, now)
+    allowed = get_allowed_sources(request.user, permissions.RECOVER)
+    name_counts = Counter(status.entry.schedule.name for status in statuses)
+    open_letters = find_open_letters([status.entry.schedule for status in page])
+    rows = []
+    for status, obstacle in zip(page, sending.explain_unavailable(status.entry for status in page), strict=True):
+        schedule = status.entry.schedule
+        has_letters = schedule.pk in open_letters
+        may_recover = allowed.covers(run_now.get_sources(schedule))
+        rows.append(
+            {
+                "status": status,
+                "chip_class": CHIP_CLASSES.get(status.state, ""),
+                "shows_app": name_counts[schedule.name] > 1,
+                "next_run_at": None if beat_seen_at else status.get_next_run(now),
+                "needs_run": status.state in (State.MISSED, State.FAILED) and not has_letters,
+                "letters_query": f"schedule={schedule.pk}&status=open" if has_letters else "",
+                "may_recover": may_recover,
+                "run_key": run_now.get_key(schedule) if may_recover and not obstacle else "",
+                "obstacle": obstacle if may_recover and schedule.is_enabled else "",
+            }
+        )
     context = {
         "rows": rows,
         "counts": Counter(status.state for status in statuses).items() if page.has_other_pages() else (),
         "next_cursor": page.next_page_number() if page.has_next() else None,
         "limit": MAX_ENTRIES if len(statuses) >= MAX_ENTRIES else None,
+        "beat_seen_at": beat_seen_at,
+        "is_beat_stopped": beat_seen_at and beat_watch.is_beat_stopped(),
         "now": now,
     }
     prefix = "_" if wants_fragment(request) else ""
     return render(request, f"deadletters/live_queues/{prefix}schedules.html", context)
 
 
-def _get_letters_url(job: Job) -> str:
-    """Return the URL of a job's open letters, or "" if a filter cannot name the job."""
-    if not job.source or not job.name or mask_text(job.name)[:MAX_TEXT] != job.name:
-        return ""
-    query = {"source": get_filter_value(job.source), "type": job.name, "status": "open"}
-    return reverse("deadletters:letter_list", query=query)
+def _find_beat_silence(statuses: Sequence[Status], now: datetime) -> datetime | None:
+    """Return when beat was last seen, if it has been silent for too long to predict its next runs.
+
+    `is_beat_stopped` is not enough, because only a free worker can prove that. A late tick is not enough either,
+    because it may wait for a busy worker while beat records its sends.
+    """
+    if not beat_watch.is_tick_late():
+        return None
+    sends = [status.entry.schedule.beat_sent_at for status in statuses]
+    seen_at = max(filter(None, [beat_watch.get_last_tick(), *sends]))
+    return seen_at if seen_at < now - beat_watch.BEAT_PATIENCE else None
+
+
+@require_permission(permissions.RECOVER)
+@require_http_methods(["GET", "HEAD", "POST"])
+@allow_params()
+def run_schedule(request: HttpRequest, schedule_key: str) -> HttpResponse:
+    """Ask for confirmation, and on POST send the entry. Respond with 409 if this process cannot send it."""
+    now = database_now()
+    statuses = list_statuses(now)
+    status = next((each for each in statuses if run_now.get_key(each.entry.schedule) == schedule_key), None)
+    if status is None:
+        raise Http404
+    schedule = status.entry.schedule
+    run_now.authorize(request.user, schedule)
+    data = request.POST if request.method == "POST" else None
+    form = RunNowForm(data, initial={"version": run_now.get_version(schedule)})
+    template = "deadletters/live_queues/run_schedule.html"
+    try:
+        if form.is_valid():
+            result = run_now.send_entry(status, user=request.user, **form.cleaned_data)
+            messages.add_message(request, messages.SUCCESS if result.is_sent else messages.ERROR, result.message)
+            return redirect("deadletters:schedule_list")
+        sending.load_call(status.entry)
+    except sending.NotSent as error:
+        return render(request, template, {"status": status, "obstacle": str(error)}, status=HTTPStatus.CONFLICT)
+    context = {
+        "status": status,
+        "form": form,
+        "warnings": run_now.list_warnings(status, now),
+        "next_run_at": None if _find_beat_silence(statuses, now) else status.get_next_run(now),
+        "now": now,
+    }
+    return render(request, template, context, status=form.status_code)

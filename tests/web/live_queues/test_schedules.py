@@ -63,7 +63,7 @@ def test_faults_come_first_and_each_row_describes_its_entry(page):
     assert get_text(rows[3], "[data-schedule]") == "At 06:00 (Europe/Oslo)"
     assert get_text(rows[3], "[data-label='Last success']") == "just now"
     assert select_one(rows[3], "[data-label='Next run'] time")["datetime"][11:16] in ("04:00", "05:00")
-    assert "c.Fails" in get_text(page.get(get_links(rows[1])[0]), "main table")
+    assert "c.Fails" in get_text(page.get(get_links(rows[1])[-1]), "main table")
 
 
 def test_row_links_to_the_admin_for_users_who_may_edit_it(client, admin_client):
