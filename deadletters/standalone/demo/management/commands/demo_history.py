@@ -4,6 +4,7 @@ from typing import Any
 
 from django.core.management.base import BaseCommand
 
+from deadletters.standalone.demo.celery_queues import create_backlog
 from deadletters.standalone.demo.history import create_history
 from deadletters.standalone.demo.schedules import create_schedules
 
@@ -12,5 +13,6 @@ class Command(BaseCommand):
     help = "Create a week of incidents, deployments, notes and recovery runs, unless there already are dead letters."
 
     def handle(self, *args: Any, **options: Any) -> None:
-        create_schedules()
         self.stdout.write(f"Created {create_history():,} dead letters.")
+        create_schedules()
+        create_backlog()
