@@ -74,7 +74,8 @@ class Status:
         is_in_inbox: That run is a message, which has left Celery's queue and waits for its handler.
         running_since, retrying_since: At most one is set, while the newest run that has started is unfinished.
         failure: Set if the newest run that has an outcome has failed.
-        is_send_overdue: The task or message could not be sent, no letter reports that, and the grace has passed.
+        is_send_overdue: The task or message could not be sent, and no letter reports that. The grace has passed for
+            the first due time that has no success.
     """
 
     entry: Entry
