@@ -304,7 +304,7 @@ class RowBuilder:
             "is_rejected": message.is_rejected,
             "is_periodic": _is_periodic(arrival),
             # The beats of other services are not watched, so their tasks must not count for this project's entries.
-            "schedules": _list_runs(message) if self.connector.kind is SourceKind.WORKER else [],
+            "schedules": _list_runs(arrival) if self.connector.kind in (SourceKind.WORKER, SourceKind.BROKER) else [],
         }
         if arrival.task:
             origin.update(arrival.task.get_facts())
@@ -423,19 +423,23 @@ def _describe_hidden(arrival: Arrival, parts: list[str]) -> str:
     return text
 
 
+def _find_task_id(arrival: Arrival) -> str | None:
+    message = arrival.message
+    if arrival.side is Side.WORKER:
+        return message.identity
+    # The identity may be the broker's message ID instead of the task's ID.
+    return get_task_id(message.headers, message.body, message.properties) if arrival.task else None
+
+
 def _is_periodic(arrival: Arrival) -> bool:
     """Return True if the message is a Celery task that Celery beat has sent."""
     message = arrival.message
-    if arrival.side is Side.WORKER:
-        task_id = message.identity
-    else:  # The identity may be the broker's message ID instead of the task's ID.
-        task_id = get_task_id(message.headers, message.body, message.properties) if arrival.task else None
-    return bool(arrival.task) and is_sent_by_beat(message.headers, message.properties, task_id)
+    return bool(arrival.task) and is_sent_by_beat(message.headers, message.properties, _find_task_id(arrival))
 
 
-def _list_runs(message: ImportedMessage) -> list[dict[str, str]]:
-    header = RunHeader.decode(message.headers.get(RUN_HEADER))
-    run = header.get_run(message.type, message.identity) if header else None
+def _list_runs(arrival: Arrival) -> list[dict[str, str]]:
+    header = RunHeader.decode(arrival.message.headers.get(RUN_HEADER))
+    run = header.get_run(arrival.message.type, _find_task_id(arrival)) if header else None
     return [run.as_json()] if run else []
 
 

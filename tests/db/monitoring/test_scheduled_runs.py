@@ -15,9 +15,14 @@ from django_celery_beat.models import PeriodicTask
 from deadletters.base.filters import LetterFilter
 from deadletters.common.scheduled_runs import ROW_HEADER, RUN_HEADER, RunEvent, RunHeader, Step, clean_name, read_header
 from deadletters.common.tokens import TOKEN_HEADER
+from deadletters.connectors.base import Batch, ImportedMessage, SourceKind
+from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.celery.heartbeats import save_heartbeat
+from deadletters.connectors.importing.importer import store_records
+from deadletters.erasure.services import erase_subject
 from deadletters.letters import services
 from deadletters.letters.queries.listing import get_page
+from deadletters.lifecycle import schedules
 from deadletters.lifecycle.schedules import build_headers, create_run, record
 from deadletters.models import DeadLetter, Schedule, SourceWorker
 from deadletters.monitoring.schedules import entries
@@ -26,10 +31,11 @@ from deadletters.subjects.holds import purge_unless_held
 from queues import Delay, Terminal, handles, send, tasks
 from queues.db import execute
 from queues.models import InboxMessage, ServiceInstance
-from queues.store import workers
+from queues.store import scheduled_runs, workers
 from queues.store.controls import database_now
 from queues.workers.schedule import get_or_create_interval
 from tests.support.draining import drain
+from tests.support.locking import open_connection
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("handlers")]
 
@@ -217,6 +223,59 @@ def test_unscheduled_message_makes_no_query_about_entries():
         assert drain().counts == {"success": 1, "superseded": 1}
 
     assert not [query for query in queries if "record_runs" in query["sql"]]
+
+
+@pytest.mark.django_db(transaction=True)
+def test_locked_entry_stops_neither_a_handler_nor_a_letter(monkeypatch):
+    monkeypatch.setattr(schedules, "TIMEOUT_SECONDS", 0.05)
+    monkeypatch.setattr(scheduled_runs, "RETRY_SECONDS", 0)
+    failing, working = report({"failing": SENDS, "working": SENDS})
+    handles(CARTS)(lambda message: message.payload or fail(message))
+    run_send_task(failing)
+    sent_at = run_send_task(working, payload=1)
+
+    with open_connection() as session:
+        session.execute("SELECT FROM deadletters_schedules FOR UPDATE")
+        drain()
+    assert DeadLetter.objects.count() == 1
+    assert not InboxMessage.objects.exists()
+    scheduled_runs.save()
+
+    assert reload(working).success_sent_at == sent_at
+
+
+@pytest.mark.parametrize(
+    ("kind", "is_counted"), [(SourceKind.WORKER, True), (SourceKind.BROKER, True), (SourceKind.REMOTE_WORKER, False)]
+)
+def test_only_trusted_connectors_report_failed_runs(kind, is_counted, tmp_path):
+    (sync,) = report({"sync": SYNC})
+    connector = CeleryConnector("celery", spool_dir=tmp_path)
+    connector.kind = kind
+    headers = {"task": "shop.sync", "id": "1", **build_headers(create_run(sync, database_now()), "1")}
+    message = ImportedMessage(
+        type="shop.sync",
+        identity="1",
+        destination="celery",
+        body=b"[[], {}, {}]",
+        headers=headers,
+        properties={"content_type": "application/json"},
+    )
+
+    store_records(connector, Batch(messages=[message]))
+
+    assert bool(reload(sync).failure_letter_id) == is_counted
+    assert bool(find_open_letters([sync])) == is_counted
+
+
+def test_erasure_reaches_the_error_of_a_send(admin_user, settings):
+    settings.DEADLETTERS = settings.DEADLETTERS | {"ERASURE_KEYS": [secrets.token_hex()]}
+    (sync,) = report({"sync": SYNC})
+    now = database_now()
+    record([RunEvent(create_run(sync, now), Step.NOT_SENT, now, "Cannot encode customer c-81724")])
+
+    erase_subject(user=admin_user, subject_type="customer", subject_id="c-81724", reason="request", seconds=60)
+
+    assert reload(sync).failure_error == "Cannot encode customer [erased]"
 
 
 def test_failure_of_the_send_task_is_recorded_without_capture():
