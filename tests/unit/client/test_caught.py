@@ -296,7 +296,8 @@ def test_a_neighbour_is_not_blamed(run):
 def test_a_retry_a_replacement_or_an_exception_wins(run, app):
     assert run(lambda: (send(), current_task.retry())) == Outcome("RETRY")
     assert run(lambda: (report_failure(), current_task.retry(throw=False))) == Outcome("RETRY")
-    assert run(lambda: (send(), current_task.replace(app.signature("other")))) == Outcome("RETRY")
+    replaced = run(lambda: (send(), current_task.replace(app.signature("other"))))
+    assert replaced == Outcome("RETRY", is_replaced=True)
     assert run(lambda: (report_failure(), 1 / 0)).reason == "task_raised"
 
 
