@@ -40,6 +40,7 @@ _BUDGETS = (
     "deadletters.groups.rollup.DESCRIBE_SECONDS",
     "deadletters.letters.queries.rows.MASKING_SECONDS",
     "deadletters.store.COUNTS_TIMEOUT_SECONDS",
+    "deadletters.lifecycle.schedules.TIMEOUT_SECONDS",
     "deadletters.live_queues.subscriptions.LOCK_TIMEOUT_SECONDS",
     "deadletters.contents.payloads.secrets.PAGE_SECONDS",
     "deadletters.recovery.policies.simulate.SIMULATE_SECONDS",

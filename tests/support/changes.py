@@ -24,6 +24,7 @@ TABLES = (
     "deadletters_source_tokens",
     "deadletters_subject_rules",
     "deadletters_recovery_policies",
+    "deadletters_schedules",
     "django_celery_beat_periodictask",
 )
 CHECKSUM = "(SELECT md5(coalesce(string_agg(t::text, '' ORDER BY t::text), '')) FROM {0} t)"

@@ -14,7 +14,7 @@ from django.views.decorators.http import require_http_methods, require_safe
 
 from deadletters.base import permissions
 from deadletters.base.fields import ReasonField
-from deadletters.base.source_permissions import get_allowed_sources
+from deadletters.base.source_permissions import AllowedSources, get_allowed_sources
 from deadletters.monitoring.schedules import run_now, sending
 from deadletters.monitoring.schedules.entries import MAX_ENTRIES
 from deadletters.monitoring.schedules.letters import find_open_letters
@@ -51,29 +51,11 @@ def schedule_list(request: HttpRequest) -> HttpResponse:
     statuses = list_statuses(now)
     page = Paginator(statuses, PAGE_SIZE).get_page(request.GET.get("after"))
     beat_seen_at = _find_beat_silence(statuses, now)
-    allowed = get_allowed_sources(request.user, permissions.RECOVER)
+    rows = _build_rows(list(page), get_allowed_sources(request.user, permissions.RECOVER), now)
     name_counts = Counter(status.entry.schedule.name for status in statuses)
-    open_letters = find_open_letters([status.entry.schedule for status in page])
-    rows = []
-    for status, obstacle in zip(page, sending.explain_unavailable(status.entry for status in page), strict=True):
-        schedule = status.entry.schedule
-        has_letters = schedule.pk in open_letters
-        may_recover = allowed.covers(run_now.get_sources(schedule))
-        rows.append(
-            {
-                "status": status,
-                "chip_class": CHIP_CLASSES.get(status.state, ""),
-                "shows_app": name_counts[schedule.name] > 1,
-                "next_run_at": None if beat_seen_at else status.get_next_run(now),
-                "needs_run": status.state in (State.MISSED, State.FAILED) and not has_letters,
-                "letters_query": f"schedule={schedule.pk}&status=open" if has_letters else "",
-                "may_recover": may_recover,
-                "run_key": run_now.get_key(schedule) if may_recover and not obstacle else "",
-                "obstacle": obstacle if may_recover and schedule.is_enabled else "",
-            }
-        )
     context = {
         "rows": rows,
+        "shared_names": {name for name, count in name_counts.items() if count > 1},
         "counts": Counter(status.state for status in statuses).items() if page.has_other_pages() else (),
         "next_cursor": page.next_page_number() if page.has_next() else None,
         "limit": MAX_ENTRIES if len(statuses) >= MAX_ENTRIES else None,
@@ -83,6 +65,29 @@ def schedule_list(request: HttpRequest) -> HttpResponse:
     }
     prefix = "_" if wants_fragment(request) else ""
     return render(request, f"deadletters/live_queues/{prefix}schedules.html", context)
+
+
+def _build_rows(statuses: Sequence[Status], allowed: AllowedSources, now: datetime) -> list[dict[str, object]]:
+    open_letters = find_open_letters([status.entry.schedule for status in statuses])
+    obstacles = sending.explain_unavailable(status.entry for status in statuses)
+    rows: list[dict[str, object]] = []
+    for status, obstacle in zip(statuses, obstacles, strict=True):
+        schedule = status.entry.schedule
+        has_letters = schedule.pk in open_letters
+        may_recover = allowed.covers(run_now.get_sources(schedule))
+        rows.append(
+            {
+                "status": status,
+                "chip_class": CHIP_CLASSES.get(status.state, ""),
+                "next_run_at": status.get_next_run(now),
+                "needs_run": status.state in (State.MISSED, State.FAILED) and not has_letters,
+                "letters_query": f"schedule={schedule.pk}&status=open" if has_letters else "",
+                "may_recover": may_recover,
+                "run_key": run_now.get_key(schedule) if may_recover and not obstacle else "",
+                "obstacle": obstacle if may_recover and schedule.is_enabled else "",
+            }
+        )
+    return rows
 
 
 def _find_beat_silence(statuses: Sequence[Status], now: datetime) -> datetime | None:
