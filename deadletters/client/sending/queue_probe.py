@@ -94,9 +94,10 @@ def _measure_all(app: Celery, queues: Mapping[str, bool], samples: dict[str, Sam
 
 def _open_channel(connection: Connection) -> Any:
     if connection.transport.driver_type == "sqs":  # By default, boto3 waits for a minute, several times.
-        options = connection.transport_options
+        options = connection.transport_options or {}
         timeouts = dict.fromkeys(["connect_timeout", "read_timeout"], BROKER_TIMEOUT_SECONDS)
-        options["client-config"] = {**(options.get("client-config") or {}), **timeouts, "retries": {"max_attempts": 1}}
+        config = {**(options.get("client-config") or {}), **timeouts, "retries": {"max_attempts": 1}}
+        connection.transport_options = {**options, "client-config": config}
     return open_channel(connection)
 
 

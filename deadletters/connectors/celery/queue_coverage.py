@@ -117,8 +117,8 @@ def load_coverage(sources: Collection[str], now: datetime) -> dict[str, Coverage
         if group.is_live:
             workers_by_queue.update({(address, group.queue): group.workers for address in group.brokers})
     named: dict[str, set[str]] = defaultdict(set)
-    for source, queue in find_routed(sources) | _find_scheduled(sources):
-        named[source].add(queue)
+    for source, name in find_routed(sources) | _find_scheduled(sources):
+        named[source].add(name)
     coverages = {source: _cover(source, stored[source], consumers[source], named[source], now) for source in sources}
     for coverage in coverages.values():
         for queue in coverage.queues:
@@ -170,18 +170,27 @@ def _cover(
         for name in named:
             cover(broker, excerpt(name, MAX_NAME_LENGTH), now).is_named = True
 
-    # In another service, a queue with one of these names is the application's.
-    wakeup_queues = set(conf().get_celery_queues()) - named if source in get_connectors() else set()
-    current_names = {name for broker, name in queues if broker in coverage.live_brokers}
-    relevant = [
-        queue
-        for (broker, name), queue in queues.items()
-        if name not in wakeup_queues
-        and _is_relevant(queue, now, has_moved=name in current_names and broker not in coverage.live_brokers)
-    ]
+    relevant = _select_relevant(source, queues.values(), coverage.live_brokers, now)
     coverage.queues = sorted(relevant, key=_rank)[:MAX_QUEUES]
     coverage.omitted_count = len(relevant) - len(coverage.queues)
     return coverage
+
+
+def _select_relevant(
+    source: str, queues: Collection[CoveredQueue], live_brokers: set[str], now: datetime
+) -> list[CoveredQueue]:
+    # In another service, a queue with one of these names is the application's.
+    wakeup_names = conf().get_celery_queues() if source in get_connectors() else []
+    current_names = {queue.row.name for queue in queues if queue.row.broker in live_brokers}
+    relevant = []
+    for queue in queues:
+        # A stored queue has carried tasks, even if no worker is left to report its route.
+        has_tasks = queue.is_named if queue.row.broker in live_brokers else queue.row.pk is not None
+        has_only_wakeups = queue.row.name in wakeup_names and not has_tasks
+        has_moved = queue.row.name in current_names and queue.row.broker not in live_brokers
+        if not has_only_wakeups and _is_relevant(queue, now, has_moved=has_moved):
+            relevant.append(queue)
+    return relevant
 
 
 def _is_relevant(queue: CoveredQueue, now: datetime, *, has_moved: bool) -> bool:

@@ -166,6 +166,13 @@ def test_own_queues_are_listed_only_if_they_carry_tasks(own_source):
     assert names == {"shop": {"celery", "outbox"}, "other": {"inbox"}}
 
 
+def test_own_queue_that_carried_tasks_outlasts_the_last_worker(own_source):
+    add_worker("shop", "inbox", "outbox", routes={"shop.export": "outbox"}, is_stopped=True)
+    add_samples("shop", "outbox", [5])
+
+    assert read_queues().keys() == {"outbox"}
+
+
 def test_queues_of_enabled_beat_entries_are_listed(own_source):
     add_worker("shop", "celery")
     add_worker("other", "default")
