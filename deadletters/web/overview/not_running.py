@@ -128,7 +128,7 @@ def _check_schedules(now: datetime, source: str | None) -> list[_Finding]:
         findings.append(_Finding("missed", text % {"count": f"{count:,}"}))
     if count := sum(status.is_send_overdue for status in statuses):
         text = ngettext(
-            "Beat could not send %(count)s scheduled job.", "Beat could not send %(count)s scheduled jobs.", count
+            "%(count)s scheduled job could not be sent.", "%(count)s scheduled jobs could not be sent.", count
         )
         findings.append(_Finding("unsent", text % {"count": f"{count:,}"}))
     return findings

@@ -8,6 +8,7 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
+from deadletters.common.scheduled_runs import Step
 from deadletters.groups import rollup
 from deadletters.models import CeleryQueue, QueueProblem, RecoveryStatus, RemoteSource, SourceWorker
 from deadletters.web.overview import not_running
@@ -19,7 +20,7 @@ from tests.support.grouping import create_group
 from tests.support.html import HTMX, get_links, get_text, select, select_one
 from tests.support.overview import OVERVIEW
 from tests.support.queued import block_stream, create_message, from_now
-from tests.support.schedules import sends, start_beat
+from tests.support.schedules import record_step, sends, start_beat
 from tests.web.common.test_source_limits import join
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("handlers")]
@@ -30,6 +31,13 @@ NOT_RUNNING = "Some work is not running"
 def miss_schedules():
     start_beat({"carts": sends(), "mails": sends("shop.Mail")})
     advance(hours=3)
+
+
+def fail_to_send():
+    start_beat({"carts": sends()})
+    advance(hours=1)
+    record_step(Step.NOT_SENT, error="TypeError: unexpected keyword")
+    advance(minutes=61)
 
 
 def strand_tasks(name="mail"):
@@ -68,6 +76,7 @@ def list_causes(response):
     ("arrange", "cause", "words", "url"),
     [
         (miss_schedules, "missed", ["2"], "/queues/schedules/"),
+        (fail_to_send, "unsent", ["1"], "/queues/schedules/"),
         (strand_tasks, "no_worker", ["mail", "512"], "/queues/#celery-billing"),
         (fall_behind, "falling_behind", ["celery", "510"], "/queues/#celery-billing"),
         (stop_source, "sources", ["crm"], "/sources/"),
