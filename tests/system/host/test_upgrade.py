@@ -47,10 +47,12 @@ CHANGED_TABLES = {
     "deadletters_task_counts": "SELECT to_jsonb(c) - 'duration_ms' - 'timed_attempts' FROM deadletters_task_counts c",
     "deadletters_task_deliveries": "SELECT to_jsonb(d) - 'task' FROM deadletters_task_deliveries d",
     "delivery_log": "SELECT message_id, logged_at, outcome FROM delivery_log",
-    "django_content_type": "SELECT id, model FROM django_content_type WHERE model <> 'schedule'",
+    "django_content_type": "SELECT id, model FROM django_content_type WHERE model NOT IN ('schedule', 'celeryqueue')",
     "wh_dead_letters": "SELECT to_jsonb(l) - 'hold_reason' FROM wh_dead_letters l",
 }
-BOOKKEEPING_TABLES = "^(django_migrations|django_celery_beat_.*|queues_(due_work|identity)|deadletters_schedules)$"
+BOOKKEEPING_TABLES = (
+    "^(django_migrations|django_celery_beat_.*|queues_(due_work|identity)|deadletters_(schedules|celery_queues))$"
+)
 
 
 def read_contents(host):
