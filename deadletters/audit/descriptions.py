@@ -29,7 +29,7 @@ from deadletters.audit.queries import MAX_JSON_LENGTH
 from deadletters.base.labels import get_label, get_title, source_label
 from deadletters.common.json_text import dump_json
 from deadletters.common.text import truncate
-from deadletters.models import Disposition, GroupState, OperatorAction, PolicyMode, RecoveryStatus
+from deadletters.models import Disposition, GroupState, HoldReason, OperatorAction, PolicyMode, RecoveryStatus
 from queues.masking.documents import mask, mask_json
 from queues.masking.text import MASK, is_secret, mask_subject
 
@@ -277,6 +277,8 @@ _FIELD_LABELS = {
     "type": gettext_lazy("type"),
     "author": gettext_lazy("author"),
     "recovery_status": gettext_lazy("status"),
+    "hold_reason": gettext_lazy("hold reason"),
+    "task": gettext_lazy("task"),
     "mode": gettext_lazy("mode"),
     "state": gettext_lazy("status"),
     "message_type": gettext_lazy("task"),
@@ -300,7 +302,7 @@ _FIELD_LABELS = {
     "muted_until_count": gettext_lazy("muted until letter count"),  # Only in old entries.
 }
 # IDs that no page shows, or that the entry has as its target.
-_HIDDEN_KEYS = ("id", "note_id", "auth_group_id", "dead_letter_id", "group_id")
+_HIDDEN_KEYS = ("id", "note_id", "schedule_id", "auth_group_id", "dead_letter_id", "group_id")
 _TIME_KEYS = ("until", "_at", "scheduled_for")  # The ends of the keys whose values are ISO times.
 _LIST_KEYS = ("groups", "permissions", "user_permissions")  # Their values are names, separated by commas.
 _NOTHING = "–"
@@ -308,6 +310,7 @@ _NOTHING = "–"
 _FIELD_CHOICES: dict[str, type[Choices]] = {
     "operator_disposition": Disposition,
     "recovery_status": RecoveryStatus,
+    "hold_reason": HoldReason,
     "state": GroupState,
     "mode": PolicyMode,
 }

@@ -48,7 +48,8 @@ DATA = (
     *(r"shop\.\w+", "by.Hand", "ValueError", "order_id", "orders?"),
     *("root", "olga", "lea", "vera", "bank", "shop", "totals", "tenant", "headers", "host-a", "city", "Bonn"),
     *("billing", "retired", "removed", "no longer needed", "order_totals", "customer_balances"),
-    *(f"(?<=“){policy['name']}(?=”)" for policy in DEFAULT_POLICIES),
+    *(r"carts(?:\.ClearOld)?", "unconsumed"),
+    *(f"(?<=“){policy['name']}(?=”)|^{policy['name']}$" for policy in DEFAULT_POLICIES),
 )
 """Text that comes from the test data, and the stored names of policies."""
 
