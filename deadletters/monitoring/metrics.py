@@ -154,10 +154,11 @@ def _collect_handlers(now: datetime) -> Iterator[Metric]:
 def _collect_schedules(now: datetime) -> Iterator[Metric]:
     """Yield a series for each entry that is enabled and watched. For the others, 0 would claim too much."""
     missed = GaugeMetricFamily("deadletters_schedule_missed", "1 if a beat entry is missed.", labels=["schedule"])
-    by_label: dict[str, bool] = {}
-    for status in schedules.list_statuses(now):  # A missed entry comes first, so it wins if masking joins two names.
+    by_label: defaultdict[str, bool] = defaultdict(bool)  # Masking can give two entries the same label.
+    for status in schedules.list_statuses(now):
         if status.state not in (schedules.State.DISABLED, schedules.State.NOT_WATCHED):
-            by_label.setdefault(mask_text(status.entry.schedule.name), status.state is schedules.State.MISSED)
+            is_missed = status.state is schedules.State.MISSED or status.is_send_overdue
+            by_label[mask_text(status.entry.schedule.name)] |= is_missed
     for label, is_missed in by_label.items():
         missed.add_metric([label], is_missed)
     yield missed

@@ -10,14 +10,16 @@ from django.urls import reverse
 from django.utils import timezone
 from prometheus_client.parser import text_string_to_metric_families
 
+from deadletters.common.scheduled_runs import Step
 from deadletters.models import ConnectorState, Disposition, RecoveryStatus
 from queues import handles, send
 from tests.support.celery_queues import add_samples, add_worker
+from tests.support.clock import advance
 from tests.support.connectors import WEBHOOK_CONFIG
 from tests.support.factories import create_letter
 from tests.support.projecting import create_perspectives_in_many_states
 from tests.support.queued import block_stream, create_message
-from tests.support.schedules import create_row
+from tests.support.schedules import create_row, record_step, sends, start_beat
 
 pytestmark = pytest.mark.django_db
 
@@ -120,6 +122,17 @@ def test_celery_queues_whose_masked_names_are_equal_share_a_series(client):
 
     assert key[2] not in names
     assert scrape(client)[key] == 6
+
+
+def test_entry_that_beat_keeps_failing_to_send_counts_as_missed(client):
+    start_beat({"carts": sends(schedule=600)})
+    values = []
+    for minutes in (10, 180):
+        advance(minutes=minutes)
+        record_step(Step.NOT_SENT, error="TypeError: unexpected keyword")
+        values.append(scrape(client)["deadletters_schedule_missed", "carts"])
+
+    assert values == [0, 1]
 
 
 def test_only_polling_connectors_have_a_last_import_time(client):
