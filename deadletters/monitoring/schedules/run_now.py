@@ -129,6 +129,6 @@ def send_entry(status: Status, *, version: int, user: AbstractBaseUser | Anonymo
 def _describe_duplicate(request: OperatorAction, name: str) -> Result:
     """Repeat the outcome of an earlier request, because after a double click the browser shows only the second."""
     if request.action == FAILED:
-        return Result(is_sent=False, message=request.after["error"])  # type: ignore[attr-defined]
+        return Result(is_sent=False, message=request.after["error"])
     message = _("%(user)s has already sent “%(name)s”. It was not sent again.")
     return Result(is_sent=True, message=message % {"user": display_name(request.actor), "name": name})
