@@ -21,6 +21,7 @@ class Migration(migrations.Migration):
                 ("consumers", models.BigIntegerField(null=True)),
                 ("waiting_since", models.DateTimeField(null=True)),
                 ("stuck_since", models.DateTimeField(null=True)),
+                ("base_length", models.BigIntegerField(null=True)),
                 ("history", models.JSONField(default=list)),
             ],
             options={

@@ -11,6 +11,9 @@ NO_WORKER_AFTER = timedelta(minutes=5)
 NO_WORKER_EVIDENCE = timedelta(minutes=4)
 """How much of `NO_WORKER_AFTER` the samples must span. The rest is the time until the next sample is due."""
 HISTORY = timedelta(hours=1)
+BEHIND_AFTER = timedelta(minutes=30)
+MIN_GROWTH = 100
+MIN_GROWTH_FACTOR = 1.5
 
 
 class QueueProblem(models.TextChoices):
@@ -39,6 +42,8 @@ class CeleryQueue(models.Model):
         consumers: The broker's own count of consumers, which only AMQP has.
         waiting_since: Since when every sample has had tasks.
         stuck_since: Since when every sample has had tasks, no `consumers`, and at least the previous length.
+        base_length: The length at which the queue's present growth began. The growth ends when the queue is empty, or
+            gains less than `MIN_GROWTH` in `BEHIND_AFTER`.
         history: `[Unix time, length]` for the last sample of each minute within `HISTORY`, oldest first.
     """
 
@@ -55,6 +60,7 @@ class CeleryQueue(models.Model):
     consumers = models.BigIntegerField(null=True)
     waiting_since = models.DateTimeField(null=True)
     stuck_since = models.DateTimeField(null=True)
+    base_length = models.BigIntegerField(null=True)
     history = models.JSONField(default=list)
 
     class Meta:
@@ -83,3 +89,22 @@ class CeleryQueue(models.Model):
         oldest, this_minute = seconds - HISTORY.total_seconds(), seconds - seconds % 60
         self.history = [sample for sample in self.history if oldest < sample[0] < this_minute] + [[seconds, length]]
         self.length, self.measured_at, self.consumers, self.problem = length, at, consumers, ""
+
+        self.base_length = min(self.base_length or length, length)
+        if (earlier_length := self._get_earlier_length()) is not None:
+            is_growing = length >= earlier_length + MIN_GROWTH
+            self.base_length = min(self.base_length, earlier_length) if is_growing else length
+
+    @property
+    def is_falling_behind(self) -> bool:
+        """True if, at its last sample, the queue had had tasks for `BEHIND_AFTER`, and had grown enough."""
+        if not (self.length and self.base_length) or self._get_earlier_length() is None:
+            return False
+        return self.length >= max(self.base_length + MIN_GROWTH, self.base_length * MIN_GROWTH_FACTOR)
+
+    def _get_earlier_length(self) -> int | None:
+        """Return the length `BEHIND_AFTER` before the last sample, or None unless tasks have waited since then."""
+        if not (self.waiting_since and self.measured_at) or self.measured_at - self.waiting_since < BEHIND_AFTER:
+            return None
+        start = int((self.measured_at - BEHIND_AFTER).timestamp())
+        return int(next(length for seconds, length in self.history if seconds >= start))

@@ -14,9 +14,6 @@ from deadletters.models import CeleryQueue, QueueProblem
 from deadletters.models.celery_queues import HISTORY, MAX_SAMPLE_AGE, NO_WORKER_AFTER, NO_WORKER_EVIDENCE
 from queues.store.controls import database_now
 
-BEHIND_AFTER = timedelta(minutes=30)
-MIN_GROWTH = 100
-MIN_GROWTH_FACTOR = 1.5
 TREND_POINTS = 12
 STARTUP_TIME = timedelta(seconds=30)
 """How long after its first heartbeat a worker may still be missing from the broker's count of consumers."""
@@ -128,7 +125,7 @@ def _judge(queue: CoveredQueue, coverage: Coverage, now: datetime) -> QueueStatu
         state, since = QueueState.NOT_MEASURED, None
     elif not workers and (stuck_since := _get_stuck_since(queue, now)):
         state, since = QueueState.NO_WORKER, stuck_since
-    elif _is_falling_behind(row):
+    elif row.is_falling_behind:
         state, since = QueueState.FALLING_BEHIND, row.waiting_since
     else:
         state, since = QueueState.WAITING if row.length else QueueState.EMPTY, row.waiting_since
@@ -175,17 +172,6 @@ def _get_stuck_since(queue: CoveredQueue, now: datetime) -> datetime | None:
     # A worker that scales to zero may have come and gone between two samples.
     since = max(row.stuck_since, queue.left_at or row.stuck_since)
     return since if now - since >= NO_WORKER_AFTER and row.measured_at - since >= NO_WORKER_EVIDENCE else None
-
-
-def _is_falling_behind(row: CeleryQueue) -> bool:
-    """Return True if a queue has had tasks for `BEHIND_AFTER`, and has grown enough in that time."""
-    if not (row.length and row.waiting_since and row.measured_at):
-        return False
-    start = row.measured_at - BEHIND_AFTER
-    if row.waiting_since > start:
-        return False
-    earlier_length: int = next(length for seconds, length in row.history if seconds >= int(start.timestamp()))
-    return row.length >= max(earlier_length + MIN_GROWTH, earlier_length * MIN_GROWTH_FACTOR)
 
 
 def _build_trend(row: CeleryQueue, now: datetime) -> list[int | None]:

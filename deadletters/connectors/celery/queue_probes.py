@@ -126,7 +126,7 @@ def _store_samples(source: str, worker_id: UUID, samples: Mapping[str, object]) 
             row.probe_worker_id = row.probe_started_at = None
         if rows:
             fields = ["problem", "length", "measured_at", "consumers", "waiting_since", "stuck_since", "history"]
-            _save(rows, [*fields, "probe_worker_id", "probe_started_at"])
+            _save(rows, [*fields, "base_length", "probe_worker_id", "probe_started_at"])
             # The probe may have reached the broker only now, so the interval starts again.
             SourceWorker.objects.filter(source=source, worker_id=worker_id).update(probed_at=Now())
 

@@ -262,3 +262,14 @@ def test_queues_are_deleted_after_a_week_or_with_their_source():
     remove_source(user=create_user("lea", "Leads"), name="removed")
 
     assert set(CeleryQueue.objects.values_list("source", flat=True)) == {"recent"}
+
+
+def test_length_at_which_the_growth_began_is_stored():
+    worker = Worker()
+    worker.report(mail=5)
+    pass_seconds(31)
+
+    worker.ask()
+    worker.report(mail=500)
+
+    assert CeleryQueue.objects.get(name="mail").base_length == 5

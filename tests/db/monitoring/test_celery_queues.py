@@ -58,6 +58,23 @@ def test_state_follows_from_the_samples(lengths, consumers, state):
     assert (queue.state, queue.length) == (state, lengths[-1])
 
 
+@pytest.mark.parametrize(
+    ("later_lengths", "state"),
+    [
+        (ramp(180_000, 195_000), QueueState.FALLING_BEHIND),
+        ([180_000] * 31, QueueState.WAITING),
+        (ramp(180_000, 179_000), QueueState.WAITING),
+        ([180_000] * 31 + ramp(180_000, 181_000), QueueState.WAITING),
+    ],
+    ids=["growing", "level", "shrinking", "nearly level"],
+)
+def test_long_queue_falls_behind_for_as_long_as_it_grows(later_lengths, state):
+    add_worker("shop", "mail")
+    add_samples("shop", "mail", ramp(1, 180_000, minutes=360) + later_lengths)
+
+    assert read_queues()["mail"].state == state
+
+
 def test_queue_has_no_worker_since_its_tasks_arrived():
     add_worker("shop", "celery")
     row = add_samples("shop", "mail", [0] * 3 + [500] * 25)
