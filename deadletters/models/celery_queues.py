@@ -14,6 +14,8 @@ HISTORY = timedelta(hours=1)
 BEHIND_AFTER = timedelta(minutes=30)
 MIN_GROWTH = 100
 MIN_GROWTH_FACTOR = 1.5
+LENGTH_TOLERANCE = 1.1
+"""The factor by which two sources may disagree about the length of one queue."""
 
 
 class QueueProblem(models.TextChoices):
@@ -101,6 +103,20 @@ class CeleryQueue(models.Model):
         if not (self.length and self.base_length) or self._get_earlier_length() is None:
             return False
         return self.length >= max(self.base_length + MIN_GROWTH, self.base_length * MIN_GROWTH_FACTOR)
+
+    def agrees_with(self, other: CeleryQueue) -> bool:
+        """Return False if the samples of two rows cannot come from one queue.
+
+        Two brokers can have the same address, such as redis://redis:6379/0 in two networks. Sources measure at
+        different times, so the older of the two last samples must be among the lengths that the other row had then.
+        """
+        if not (self.measured_at and other.measured_at):
+            return True
+        older, newer = (self, other) if self.measured_at <= other.measured_at else (other, self)
+        sampled_at, length = older.history[-1]
+        nearby = [each for seconds, each in newer.history if abs(seconds - sampled_at) <= MAX_SAMPLE_AGE.seconds]
+        nearby = nearby or [newer.length]
+        return bool(min(nearby) / LENGTH_TOLERANCE <= length <= max(nearby) * LENGTH_TOLERANCE)
 
     def _get_earlier_length(self) -> int | None:
         """Return the length `BEHIND_AFTER` before the last sample, or None unless tasks have waited since then."""

@@ -1,7 +1,8 @@
 """Judge each source's Celery queues from the lengths that its workers have measured. Start with `list_sources`."""
 
+from collections import defaultdict
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
 from django.db.models import TextChoices
@@ -41,6 +42,7 @@ class QueueStatus:
         last_length, measured_at: The last successful sample, however old.
         trend: The last length in each of `TREND_POINTS` parts of the last hour, oldest first. None if there is none.
         workers: The broker's count of consumers if it has one, and otherwise the live workers that consume the queue.
+        is_duplicate: An earlier source in the list has the same queue in the same state, so totals skip this one.
     """
 
     source: str
@@ -54,6 +56,7 @@ class QueueStatus:
     measured_at: datetime | None
     trend: list[int | None]
     workers: int
+    is_duplicate: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -101,8 +104,9 @@ def list_sources(sources: Collection[str] | None = None, *, now: datetime | None
         return []
     now = now or database_now()
     results = []
+    counted: dict[tuple[object, ...], list[CeleryQueue]] = defaultdict(list)
     for source, coverage in load_coverage(names, now).items():
-        queues = [_judge(queue, coverage, now) for queue in coverage.queues]
+        queues = [_mark_duplicate(_judge(queue, coverage, now), queue.row, counted) for queue in coverage.queues]
         queues.sort(key=lambda queue: (QueueState.values.index(queue.state), -(queue.length or 0), queue.name))
         if queues:
             results.append(
@@ -115,6 +119,19 @@ def list_sources(sources: Collection[str] | None = None, *, now: datetime | None
                 )
             )
     return results
+
+
+def _mark_duplicate(
+    status: QueueStatus, row: CeleryQueue, counted: dict[tuple[object, ...], list[CeleryQueue]]
+) -> QueueStatus:
+    """Return `status` as a duplicate if `counted` has its queue already. Otherwise add `row` to `counted`."""
+    if not (row.broker and row.length):
+        return status
+    namesakes = counted[row.broker, row.name, status.state]
+    if any(map(row.agrees_with, namesakes)):
+        return replace(status, is_duplicate=True)
+    namesakes.append(row)
+    return status
 
 
 def _judge(queue: CoveredQueue, coverage: Coverage, now: datetime) -> QueueStatus:

@@ -4,8 +4,8 @@ A queue is *covered* if a worker consumes it, a task is routed to it or a beat e
 that. Routes and beat entries name no broker, so their queues are looked for on each broker that has a live worker.
 """
 
-from collections import Counter, defaultdict
-from collections.abc import Collection, Sequence
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import NamedTuple
@@ -62,7 +62,7 @@ class CoveredQueue:
     Attributes:
         row: The stored row, or an unsaved one. Its `covered_at` is up to date.
         workers: The number of live workers that consume the queue. If the source has none, those of other sources on
-            the same broker.
+            the same broker, unless their samples show that they have another queue.
         joined_at: When the newest of the source's own `workers` started.
         left_at: The last heartbeat among the workers that consumed the queue and are no longer live.
         is_named: A route or a beat entry names the queue.
@@ -107,23 +107,38 @@ class Coverage:
 def load_coverage(sources: Collection[str], now: datetime) -> dict[str, Coverage]:
     """Return the coverage of each source, in four queries."""
     stored: dict[str, list[CeleryQueue]] = defaultdict(list)
-    for row in CeleryQueue.objects.filter(source__in=sources).order_by("pk"):
+    rows = {}
+    names = CeleryQueue.objects.filter(source__in=sources).values("name")
+    for row in CeleryQueue.objects.filter(name__in=names).order_by("pk"):
         stored[row.source].append(row)
+        rows[row.source, row.broker, row.name] = row
     consumers: dict[str, list[_Consumers]] = defaultdict(list)
     params = {"sources": list(sources), "since": now - MEMORY, "check": MEASURES_QUEUES}
-    workers_by_queue: Counter[tuple[str, str]] = Counter()
+    live_by_queue: dict[str, list[_Consumers]] = defaultdict(list)
     for group in map(_Consumers._make, fetch_all(_CONSUMERS_SQL, params)):
         consumers[group.source].append(group)
         if group.is_live:
-            workers_by_queue.update({(address, group.queue): group.workers for address in group.brokers})
+            live_by_queue[group.queue].append(group)
     named: dict[str, set[str]] = defaultdict(set)
     for source, name in find_routed(sources) | _find_scheduled(sources):
         named[source].add(name)
     coverages = {source: _cover(source, stored[source], consumers[source], named[source], now) for source in sources}
     for coverage in coverages.values():
         for queue in coverage.queues:
-            queue.workers = queue.workers or workers_by_queue[queue.row.broker, queue.row.name]
+            queue.workers = queue.workers or _count_shared_workers(queue.row, live_by_queue[queue.row.name], rows)
     return coverages
+
+
+def _count_shared_workers(
+    row: CeleryQueue, consumers: list[_Consumers], rows: Mapping[tuple[str, str, str], CeleryQueue]
+) -> int:
+    """Count the `consumers` that have the queue of `row`. `rows` has the stored rows by (source, broker, name)."""
+    count = 0
+    for group in consumers:
+        keys = [(group.source, address, row.name) for address in group.brokers]
+        if row.broker in group.brokers and all(row.agrees_with(rows[key]) for key in keys if key in rows):
+            count += group.workers
+    return count
 
 
 def _find_scheduled(sources: Collection[str]) -> set[tuple[str, str]]:

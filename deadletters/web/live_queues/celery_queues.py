@@ -21,6 +21,11 @@ class CeleryTable:
         return [queue for queue in self.source.queues if self._is_folded(queue)]
 
     @property
+    def distinct_task_count(self) -> int:
+        """The waiting tasks that no other source's table counts."""
+        return sum(queue.length or 0 for queue in self.source.queues if not queue.is_duplicate)
+
+    @property
     def unmeasured_count(self) -> int:
         return self.source.omitted_count + sum(queue.length is None for queue in self.source.queues)
 

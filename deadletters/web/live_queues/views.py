@@ -110,7 +110,7 @@ def _render_overview(
     context = {
         "facts": facts,
         "celery_tables": celery_tables,
-        "task_count": sum(table.source.length or 0 for table in celery_tables),
+        "task_count": sum(table.distinct_task_count for table in celery_tables),
         "unmeasured_count": sum(table.unmeasured_count for table in celery_tables),
         "tables": tables,
         "counts": count_messages(tables),

@@ -100,6 +100,8 @@ def _check_queues(now: datetime, source: str | None) -> list[_Finding]:
     by_cause = defaultdict(list)
     for source_queues in celery_queues.list_sources([source] if source else None, now=now):
         for queue in source_queues.queues:
+            if queue.is_duplicate:
+                continue
             if queue.state in (QueueState.NO_WORKER, QueueState.FALLING_BEHIND):
                 by_cause[queue.state.value].append(queue)
             # A queue without a worker must not look repaired because its probe has begun to fail.

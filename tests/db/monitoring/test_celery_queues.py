@@ -258,6 +258,26 @@ def test_worker_of_another_service_counts_on_the_same_broker(fields, state):
     assert {queue.name: queue.state for queue in source.queues} == {"mail": state, "celery": "not_measured"}
 
 
+@pytest.mark.parametrize(
+    ("lengths", "age", "state"),
+    [
+        (ramp(50, 950, 10), MINUTE / 2, "waiting"),
+        ([0] * 10, MINUTE / 2, "no_worker"),
+        ([0] * 10, 90 * MINUTE, "no_worker"),
+        ([9_000] * 10, -MINUTE / 2, "no_worker"),
+    ],
+)
+def test_worker_of_another_service_counts_only_if_their_samples_agree(lengths, age, state):
+    add_worker("shop", "celery")
+    add_worker("mailer", "mail")
+    add_samples("shop", "mail", ramp(100, 1_000, 10))
+    add_samples("mailer", "mail", lengths, age=age)
+
+    (source,) = list_sources(["shop"])
+
+    assert [queue.state for queue in source.queues if queue.name == "mail"] == [state]
+
+
 def test_broker_that_was_left_is_listed_only_for_the_tasks_that_stayed():
     add_worker("shop", "celery", "mail")
     add_samples("shop", "celery", [0])

@@ -138,6 +138,16 @@ def test_queues_with_one_cause_share_a_line(page):
     assert get_links(line) == ["/queues/#celery-shop"]
 
 
+@pytest.mark.parametrize(("length", "total"), [(512, "512"), (100, "612")])
+def test_queue_that_two_sources_share_is_counted_once(page, length, total):
+    strand_tasks()
+    add_worker("shop", "celery")
+    add_samples("shop", "mail", [length] * 7)
+
+    assert total in get_text(page.get(OVERVIEW), "#not-running li").split()
+    assert total in get_text(page.get("/queues/"), "#queue-counts").split()
+
+
 def test_notice_follows_the_source_filter(page):
     cause_everything()
     RemoteSource.objects.create(name="new")
