@@ -39,6 +39,7 @@ class QueueStatus:
             for `FALLING_BEHIND` and `WAITING`. Otherwise None.
         length: The number of waiting tasks. None if, and only if, the state is `NOT_MEASURED`.
         problem: The reason for `NOT_MEASURED`.
+        fault: `NO_WORKER`, `FALLING_BEHIND` or None. A queue that is not measured keeps the fault of its last sample.
         last_length, measured_at: The last successful sample, however old.
         trend: The last length in each of `TREND_POINTS` parts of the last hour, oldest first. None if there is none.
         workers: The broker's count of consumers if it has one, and otherwise the live workers that consume the queue.
@@ -52,6 +53,7 @@ class QueueStatus:
     since: datetime | None
     length: int | None
     problem: QueueProblem | None
+    fault: QueueState | None
     last_length: int | None
     measured_at: datetime | None
     trend: list[int | None]
@@ -127,7 +129,7 @@ def _mark_duplicate(
     """Return `status` as a duplicate if `counted` has its queue already. Otherwise add `row` to `counted`."""
     if not (row.broker and row.length):
         return status
-    namesakes = counted[row.broker, row.name, status.state]
+    namesakes = counted[row.broker, row.name, status.state, status.fault]
     if any(map(row.agrees_with, namesakes)):
         return replace(status, is_duplicate=True)
     namesakes.append(row)
@@ -137,15 +139,15 @@ def _mark_duplicate(
 def _judge(queue: CoveredQueue, coverage: Coverage, now: datetime) -> QueueStatus:
     row = queue.row
     problem = _find_problem(row, coverage, now)
-    workers = queue.workers if problem else _count_workers(queue)
-    if problem:
-        state, since = QueueState.NOT_MEASURED, None
-    elif not workers and (stuck_since := _get_stuck_since(queue, now)):
-        state, since = QueueState.NO_WORKER, stuck_since
-    elif row.is_falling_behind:
-        state, since = QueueState.FALLING_BEHIND, row.waiting_since
+    workers = _count_workers(queue)
+    if not workers and (stuck_since := _get_stuck_since(queue, now)):
+        fault, since = QueueState.NO_WORKER, stuck_since
     else:
-        state, since = QueueState.WAITING if row.length else QueueState.EMPTY, row.waiting_since
+        fault, since = QueueState.FALLING_BEHIND if row.is_falling_behind else None, row.waiting_since
+    if problem:
+        state, since, workers = QueueState.NOT_MEASURED, None, queue.workers
+    else:
+        state = fault or (QueueState.WAITING if row.length else QueueState.EMPTY)
     return QueueStatus(
         source=row.source,
         broker=row.broker,
@@ -154,6 +156,7 @@ def _judge(queue: CoveredQueue, coverage: Coverage, now: datetime) -> QueueStatu
         since=since,
         length=None if problem else row.length,
         problem=problem,
+        fault=fault,
         last_length=row.length,
         measured_at=row.measured_at,
         trend=_build_trend(row, now),

@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from datetime import datetime
 from functools import partial
+from itertools import chain
 from typing import NamedTuple
 
 from django.urls import reverse
@@ -28,22 +29,28 @@ CAUSES = ("sources", "no_worker", "missed", "unsent", "falling_behind", "blocked
 """The order of the notice's lines, worst first. "unchecked" is a check that failed, which is no proof of health."""
 
 _QUEUE_TEXTS = {
-    "no_worker": ngettext_lazy(
+    (QueueState.NO_WORKER, "no_worker"): ngettext_lazy(
         "%(count)s task waits in %(queues)s without a worker.",
         "%(count)s tasks wait in %(queues)s without a worker.",
         "tasks",
     ),
-    "falling_behind": ngettext_lazy(
+    (QueueState.FALLING_BEHIND, "falling_behind"): ngettext_lazy(
         "%(count)s task waits in %(queues)s, whose workers are falling behind.",
         "%(count)s tasks wait in %(queues)s, whose workers are falling behind.",
         "tasks",
     ),
-    "unchecked": ngettext_lazy(
+    (QueueState.NO_WORKER, "unchecked"): ngettext_lazy(
         "Could not measure %(queues)s, where %(count)s task was waiting without a worker.",
         "Could not measure %(queues)s, where %(count)s tasks were waiting without a worker.",
         "tasks",
     ),
+    (QueueState.FALLING_BEHIND, "unchecked"): ngettext_lazy(
+        "Could not measure %(queues)s, whose workers were falling behind with %(count)s task.",
+        "Could not measure %(queues)s, whose workers were falling behind with %(count)s tasks.",
+        "tasks",
+    ),
 }
+"""The line for each fault and cause."""
 
 
 class Line(NamedTuple):
@@ -97,20 +104,46 @@ def _check_sources(_now: datetime, source: str | None) -> list[_Finding]:
 
 
 def _check_queues(now: datetime, source: str | None) -> list[_Finding]:
-    by_cause = defaultdict(list)
-    for source_queues in celery_queues.list_sources([source] if source else None, now=now):
-        for queue in source_queues.queues:
-            if queue.is_duplicate:
-                continue
-            if queue.state in (QueueState.NO_WORKER, QueueState.FALLING_BEHIND):
-                by_cause[queue.state.value].append(queue)
-            # A queue without a worker must not look repaired because its probe has begun to fail.
-            elif queue.problem not in (None, QueueProblem.NO_LIVE_WORKER) and queue.last_length and not queue.workers:
-                by_cause["unchecked"].append(queue)
-    return [_describe_queues(cause, queues) for cause, queues in by_cause.items()]
+    # `_check_sources` reports the sources that have no worker at all.
+    sources = [each for each in celery_queues.list_sources([source] if source else None, now=now) if each.has_worker]
+    by_fault, by_broker = defaultdict(list), defaultdict(list)
+    for queue in chain.from_iterable(each.queues for each in sources):
+        by_broker[queue.source, queue.broker].append(queue)
+        if queue.fault and not queue.is_duplicate:
+            by_fault[queue.fault, "unchecked" if queue.problem else queue.fault.value].append(queue)
+    findings = [_describe_queues(fault, cause, queues) for (fault, cause), queues in by_fault.items()]
+
+    abandoned = [key for key, queues in by_broker.items() if queues[0].problem is QueueProblem.NO_LIVE_WORKER]
+    if abandoned:
+        findings.append(_describe_brokers("no_worker", _("No worker is connected to %(brokers)s."), abandoned))
+    if failing := [key for key, queues in by_broker.items() if _are_probes_failing(queues)]:
+        findings.append(_describe_brokers("unchecked", _("Could not measure the queues on %(brokers)s."), failing))
+    return findings
 
 
-def _describe_queues(cause: str, queues: Sequence[QueueStatus]) -> _Finding:
+def _are_probes_failing(queues: Sequence[QueueStatus]) -> bool:
+    """Return True if a broker's queues should be measured, but none is, and no line about a fault says so."""
+    if any(queue.fault or not queue.problem for queue in queues):
+        return False
+    return any(
+        queue.problem in (QueueProblem.REFUSED, QueueProblem.UNREACHABLE)
+        # A new queue is only waiting for its first sample.
+        or (queue.problem is QueueProblem.NO_RECENT_SAMPLE and queue.measured_at)
+        for queue in queues
+    )
+
+
+def _describe_brokers(cause: str, text: str, brokers: Sequence[tuple[str, str]]) -> _Finding:
+    """Name the first of these (source, broker) pairs in `text`, and link to its source."""
+    source, broker = brokers[0]
+    name = f"{display_name(broker) if broker else _('the broker')} ({display_name(source)})"
+    if others := len(brokers) - 1:
+        phrase = ngettext("%(name)s and %(count)s other broker", "%(name)s and %(count)s other brokers", others)
+        name = phrase % {"name": name, "count": f"{others:,}"}
+    return _Finding(cause, text % {"brokers": name}, f"#celery-{source}")
+
+
+def _describe_queues(fault: QueueState, cause: str, queues: Sequence[QueueStatus]) -> _Finding:
     """Add up the tasks of these queues. Name the longest queue, and link to its source."""
     tasks = sum(queue.last_length or 0 for queue in queues)
     longest = max(queues, key=lambda queue: queue.last_length or 0)
@@ -118,7 +151,7 @@ def _describe_queues(cause: str, queues: Sequence[QueueStatus]) -> _Finding:
     if others := len(queues) - 1:
         phrase = ngettext("%(name)s and %(count)s other queue", "%(name)s and %(count)s other queues", others)
         name = phrase % {"name": name, "count": f"{others:,}"}
-    text = _QUEUE_TEXTS[cause] % {"tasks": tasks, "count": f"{tasks:,}", "queues": name}
+    text = _QUEUE_TEXTS[fault, cause] % {"tasks": tasks, "count": f"{tasks:,}", "queues": name}
     return _Finding(cause, text, f"#celery-{longest.source}")
 
 

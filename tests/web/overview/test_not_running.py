@@ -235,6 +235,53 @@ def test_queue_without_a_worker_stays_in_the_notice_when_its_probe_fails(page):
     assert "other" not in text
 
 
+def test_queue_that_falls_behind_stays_in_the_notice_when_its_probe_fails(page):
+    fall_behind()
+    CeleryQueue.objects.update(problem=QueueProblem.UNREACHABLE)
+
+    assert "510" in get_text(page.get(OVERVIEW), "#not-running [data-cause=unchecked]").split()
+
+
+@pytest.mark.parametrize(("lengths", "consumers"), [([90, 40, 3], None), ([5] * 7, 4)])
+def test_failed_probe_gives_a_queue_no_fault_that_it_did_not_have(page, lengths, consumers):
+    add_worker("billing", "celery")
+    add_samples("billing", "celery", [0])
+    add_samples("billing", "mail", lengths, consumers=consumers, age=timedelta(days=3))
+    CeleryQueue.objects.filter(name="mail").update(problem=QueueProblem.UNREACHABLE)
+
+    assert list_causes(page.get(OVERVIEW)) == []
+
+
+@pytest.mark.parametrize(
+    ("problem", "worker_fields", "causes"),
+    [
+        (QueueProblem.REFUSED, {}, ["unchecked"]),
+        ("", {}, ["unchecked"]),
+        (QueueProblem.UNSUPPORTED, {}, []),
+        ("", {"checks": []}, []),
+    ],
+    ids=["refused", "no recent sample", "other transport", "old client"],
+)
+def test_broker_whose_probes_all_fail_is_not_checked(page, problem, worker_fields, causes):
+    add_worker("billing", "celery", **worker_fields)
+    add_samples("billing", "celery", [0], age=timedelta(hours=1))
+    CeleryQueue.objects.update(problem=problem)
+
+    assert list_causes(page.get(OVERVIEW)) == causes
+
+
+@pytest.mark.parametrize(("queue", "causes"), [("mail", ["no_worker"]), ("celery", [])], ids=["lost", "moved"])
+def test_broker_that_has_lost_its_last_worker_has_a_line(page, queue, causes):
+    secret = uuid4().hex
+    add_worker("billing", "celery")
+    add_worker("billing", queue, brokers=[f"amqp://guest:{secret}@localhost/"], last_seen_at=from_now(hours=-1))
+
+    response = page.get(OVERVIEW)
+
+    assert list_causes(response) == causes
+    assert secret not in response.text
+
+
 def test_name_of_a_queue_is_masked_and_escaped(page):
     secret = uuid4().hex
     strand_tasks(f"<i>%(queues)s</i> password={secret}")
