@@ -37,13 +37,14 @@ class CeleryQueue(models.Model):
     Attributes:
         broker: One of the addresses in `SourceWorker.brokers`, or "" if the workers report none.
         name: Not masked.
-        covered_at: When the queue was last known to be consumed, routed to or scheduled on.
+        covered_at: When the queue was last known to be consumed, routed to or scheduled on, or to have tasks.
         probe_worker_id, probe_started_at: The `SourceWorker.worker_id` whose sample is awaited, and since when.
         problem: Why the last probe failed, or "" if it succeeded. A failed probe changes none of the following fields.
         length, measured_at: The latest sample. Tasks that workers already hold are not counted.
         consumers: The broker's own count of consumers, which only AMQP has.
         waiting_since: Since when every sample has had tasks.
-        stuck_since: Since when every sample has had tasks, no `consumers`, and at least the previous length.
+        stuck_since: Since when every sample has had tasks, no `consumers`, and at least the previous length. After
+            `NO_WORKER_EVIDENCE`, the length may fall while `consumers` is 0.
         base_length: The length at which the queue's present growth began. The growth ends when the queue is empty, or
             gains less than `MIN_GROWTH` in `BEHIND_AFTER`.
         history: `[Unix time, length]` for the last sample of each minute within `HISTORY`, oldest first.
@@ -76,13 +77,15 @@ class CeleryQueue(models.Model):
     def add_sample(self, length: int, *, at: datetime, consumers: int | None = None) -> None:
         """Update the fields from a successful probe, without saving them."""
         previous_at = self.measured_at or at
+        was_stuck = self.stuck_since is not None and min(at, previous_at) - self.stuck_since >= NO_WORKER_EVIDENCE
         # The time goes backwards if the database's clock is stepped.
         if not timedelta(0) <= at - previous_at <= MAX_SAMPLE_AGE:
             self.waiting_since = None
             # A queue that was reported as stuck stays so. Otherwise a gap would resolve its alert, and raise it again.
-            if self.stuck_since and min(at, previous_at) - self.stuck_since < NO_WORKER_EVIDENCE:
+            if not was_stuck:
                 self.stuck_since = None
-        if length < (self.length or 0):
+        # Tasks also expire, so a shorter queue does not outweigh the broker's own count of no consumers.
+        if length < (self.length or 0) and not (was_stuck and consumers == 0):
             self.stuck_since = None
         self.waiting_since = (self.waiting_since or at) if length else None
         self.stuck_since = (self.stuck_since or at) if length and not consumers else None

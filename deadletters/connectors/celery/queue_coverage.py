@@ -1,7 +1,8 @@
 """Find the Celery queues of a source that are worth measuring, and the workers that consume them.
 
 A queue is *covered* if a worker consumes it, a task is routed to it or a beat entry names it, and for `MEMORY` after
-that. Routes and beat entries name no broker, so their queues are looked for on each broker that has a live worker.
+that or after its last sample with tasks. Routes and beat entries name no broker, so their queues are looked for on each
+broker that has a live worker.
 """
 
 from collections import defaultdict
@@ -170,6 +171,9 @@ def _cover(
         queue.row.covered_at = max(queue.row.covered_at, at)
         return queue
 
+    for row in stored:
+        if row.length and row.measured_at:
+            cover(row.broker, row.name, row.measured_at)
     for group in consumers:
         broker = coverage.identify_broker(group.brokers)
         queue = cover(broker, excerpt(group.queue, MAX_NAME_LENGTH), group.last_seen_at)

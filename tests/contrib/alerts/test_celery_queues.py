@@ -1,5 +1,6 @@
 """A Celery queue without a worker is reported once, and resolved only on evidence."""
 
+from datetime import timedelta
 from secrets import token_hex
 
 import pytest
@@ -108,6 +109,15 @@ def test_slow_worker_without_capture_causes_one_alert_until_it_keeps_the_queue_m
 
     measure(timeline, range(497, 491, -1), step=3)
     assert list_successes(timeline) == [False, True]
+
+
+def test_queue_that_still_has_tasks_is_not_resolved_after_a_week(timeline):
+    report(timeline)
+    CeleryQueue.objects.update(covered_at=Now() - timedelta(days=8))
+
+    measure(timeline, [500])
+
+    assert list_successes(timeline) == [False]
 
 
 def test_deleting_the_source_resolves_its_page(timeline):

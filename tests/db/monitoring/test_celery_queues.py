@@ -40,6 +40,8 @@ def ramp(first, last, minutes=31):
         ([0, 5, 5, 5, 5, 5], None, QueueState.WAITING),
         ([5, 6, 7, 6, 8, 9], None, QueueState.WAITING),  # A worker without capture takes tasks.
         ([500] * 6, 1, QueueState.WAITING),  # RabbitMQ knows such a worker.
+        ([500] * 6 + [499, 500] * 10, 0, QueueState.NO_WORKER),  # Tasks expire.
+        ([9, 8, 7, 6, 5, 4], 0, QueueState.WAITING),  # A worker connects between the samples.
         ([500] * 6 + [0], None, QueueState.EMPTY),
         (ramp(200, 300), 1, QueueState.FALLING_BEHIND),
         (ramp(1, 100), 1, QueueState.WAITING),
@@ -210,7 +212,7 @@ def test_queue_is_remembered_for_a_week(days, names):
     then = Now() - timedelta(days=days)
     add_worker("shop", "celery")
     add_worker("shop", "mail", "celery@gone.dq2", last_seen_at=then)
-    add_samples("shop", "sms", [5])  # The row of its worker has been pruned.
+    add_samples("shop", "sms", [0])  # The row of its worker has been pruned.
     CeleryQueue.objects.update(covered_at=then)
 
     assert read_queues().keys() == names
