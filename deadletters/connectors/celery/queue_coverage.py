@@ -216,10 +216,12 @@ def _is_relevant(queue: CoveredQueue, now: datetime, *, has_moved: bool) -> bool
     row = queue.row
     if not row.name or row.name.startswith(_IGNORED_PREFIXES) or row.covered_at <= now - MEMORY:
         return False
-    if row.length or queue.workers:
+    if queue.workers:
         return True
-    # Nothing will be sent to the queue of a single worker that has gone, or to one that has moved to another broker.
-    return not (_is_direct(row) or has_moved)
+    # A probe renews RabbitMQ's `x-expires`, so it would keep the queue of a worker that has gone from expiring.
+    if _is_direct(row) and not queue.is_named:
+        return False
+    return bool(row.length) or not has_moved  # Nothing more will be sent to a queue that has moved to another broker.
 
 
 def _is_direct(row: CeleryQueue) -> bool:

@@ -242,6 +242,15 @@ def test_private_queues_do_not_grow_the_probe_or_the_table():
     assert len(worker.requested) == CeleryQueue.objects.count() == MAX_QUEUES
 
 
+def test_private_queue_is_not_probed_once_its_worker_has_gone():
+    gone = Worker(destinations=["celery@gone.dq2"])
+    gone.report(**{"celery@gone.dq2": 5})
+    gone.ask(is_stopped=True)
+    pass_seconds(31)
+
+    assert Worker().requested == {"celery", "mail"}
+
+
 def test_heartbeat_succeeds_if_the_appointment_fails(monkeypatch):
     monkeypatch.setattr(queue_probes, "load_coverage", load_coverage := Mock(side_effect=OperationalError))
 
