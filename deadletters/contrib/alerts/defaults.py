@@ -14,6 +14,7 @@ PAGER_CHANNEL = "pager"
 DEFAULT_ALERTS = (AlertKind.INCIDENT, AlertKind.RUN_STOPPED, AlertKind.CONNECTOR_SILENT)
 LATER_ALERTS = (AlertKind.SUMMARY, AlertKind.SCHEDULE_MISSED, AlertKind.NO_WORKER)
 """The kinds that an installation with rules of its own gets too, because they may be newer than those rules."""
+NEVER_PAGED = (AlertKind.SUMMARY, AlertKind.NO_WORKER)
 
 
 def create_default_alert_rules() -> None:
@@ -22,7 +23,8 @@ def create_default_alert_rules() -> None:
     - `pager` gets a rule for emergencies, if it has never had a rule.
     - `default` gets a rule for each kind in `DEFAULT_ALERTS`, if no rule has ever existed. Rules for `pager` are
       ignored here, so that the two channels can be configured in either order.
-    - `default` gets a rule for each kind in `LATER_ALERTS`, if it has never had that kind. A pager gets no summary.
+    - `default` gets a rule for each kind in `LATER_ALERTS`, if it has never had that kind.
+    - If `default` is a pager, it gets no rule for the kinds in `NEVER_PAGED`.
 
     Deleted rules count as having existed, so a rule that an operator has deleted is not created again.
     """
@@ -38,7 +40,7 @@ def create_default_alert_rules() -> None:
             kinds = list(DEFAULT_ALERTS) if used_channels <= {PAGER_CHANNEL} else []
             kinds += [kind for kind in LATER_ALERTS if (DEFAULT_CHANNEL, kind) not in used]
             for kind in kinds:
-                if not (kind == AlertKind.SUMMARY and is_pager(DEFAULT_CHANNEL)):
+                if not (kind in NEVER_PAGED and is_pager(DEFAULT_CHANNEL)):
                     _create_rule(name=str(kind.label), kind=kind, channel=DEFAULT_CHANNEL)
         if PAGER_CHANNEL in channels and PAGER_CHANNEL not in used_channels:
             _create_rule(name="Emergency", scope=IncidentScope.EMERGENCIES, channel=PAGER_CHANNEL)

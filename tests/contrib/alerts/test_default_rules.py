@@ -7,6 +7,7 @@ from deadletters.contrib.alerts.models import AlertRule, IncidentScope
 from deadletters.standalone.environment import get_alert_channels, get_base_url
 from tests.support.admin_rows import admin_url
 from tests.support.factories import create_user
+from tests.support.notifications import PAGERDUTY
 
 pytestmark = pytest.mark.django_db
 
@@ -15,8 +16,8 @@ URL = "json://127.0.0.1:9/?a=b"
 
 @pytest.fixture
 def migrate(settings):
-    def run(channel="default"):
-        settings.DEADLETTERS = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": {channel: URL}}
+    def run(channel="default", url=URL):
+        settings.DEADLETTERS = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": {channel: url}}
         receivers.after_migrate("default")
         return sorted(AlertRule.objects.values_list("kind", flat=True))
 
@@ -57,6 +58,10 @@ def test_pager_that_has_had_a_rule_gets_no_other(migrate, admin_client):
     admin_client.post(admin_url(AlertRule, "delete", rule.pk), {"post": "yes"})
 
     assert migrate("pager") == []
+
+
+def test_default_channel_that_is_a_pager_gets_no_rule_for_celery_queues(migrate):
+    assert migrate(url=PAGERDUTY) == ["connector_silent", "incident", "run_stopped", "schedule_missed"]
 
 
 def test_deleted_rules_do_not_return(migrate):
