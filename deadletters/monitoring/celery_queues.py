@@ -86,11 +86,9 @@ class SourceQueues:
 
     @property
     def problem(self) -> QueueProblem | None:
-        """The most common reason why the queues are not measured, or None if any of them is measured."""
-        if self.length is not None:
-            return None
-        problems = [queue.problem for queue in self.queues]
-        return max(problems, key=problems.count)
+        """The reason why no queue is measured, or None unless all queues have the same reason."""
+        problems = {queue.problem for queue in self.queues}
+        return problems.pop() if len(problems) == 1 else None
 
 
 def list_sources(sources: Collection[str] | None = None, *, now: datetime | None = None) -> list[SourceQueues]:

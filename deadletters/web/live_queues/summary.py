@@ -208,15 +208,17 @@ def load_summary() -> tuple[Facts, list[Table]]:
 
 
 def count_messages(tables: Sequence[Table]) -> dict[str, Count] | None:
-    """Return the numbers of `due` and `retrying` messages in all queues, or None if a queue could not be counted."""
+    """Return the numbers of `due`, `retrying` and `blocked` messages, or None if a queue could not be counted."""
     pages = [table.lanes.value for table in tables if table.lanes.value]
     if len(pages) < len(tables):
         return None
-    due = [table.add_up("waiting") for table in tables]
-    return {
-        "due": Count(sum(count.number for count in due), is_capped=any(count.is_capped for count in due)),
-        "retrying": Count(sum(page.total or 0 for page in pages)),
-    }
+
+    def add_up(column: str) -> Count:
+        counts = [table.add_up(column) for table in tables]
+        return Count(sum(count.number for count in counts), is_capped=any(count.is_capped for count in counts))
+
+    retrying = Count(sum(page.total or 0 for page in pages))
+    return {"due": add_up("waiting"), "retrying": retrying, "blocked": add_up("blocked")}
 
 
 def _collect_known_lanes(source: str, facts: Facts) -> dict[str, dict[str, Any]]:

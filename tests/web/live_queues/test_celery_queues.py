@@ -108,6 +108,17 @@ def test_source_that_cannot_be_measured_has_one_line(page):
     assert get_text(response, "#celery-billing").count(str(QueueProblem.OLD_CLIENT.label)) == 1
 
 
+def test_queues_with_different_reasons_each_give_their_own(page):
+    add_worker("billing", "celery", "mail", "sms")
+    add_samples("billing", "mail", [5])
+    CeleryQueue.objects.update(problem=QueueProblem.REFUSED)
+
+    response = page.get("/queues/")
+
+    assert not select(response, "[data-not-measured]")
+    assert [chip for _name, chip, _length, _workers in read_rows(response)] == ["Not measured"] * 3
+
+
 def test_source_whose_workers_have_gone_shows_the_last_lengths(page):
     add_worker("billing", "mail", "idle", is_stopped=True)
     add_samples("billing", "mail", [512], age=timedelta(hours=2))

@@ -12,7 +12,7 @@ from deadletters.templatetags.deadletters_queues import rate
 from queues.models import Destination, InboxMessage, ServiceInstance
 from tests.support.factories import NOON
 from tests.support.html import HTMX, get_text, select, select_one
-from tests.support.queued import create_message, create_pause, create_worker, from_now
+from tests.support.queued import block_stream, create_message, create_pause, create_worker, from_now
 from tests.support.rows import insert_row
 from tests.web.live_queues.conftest import MAIL
 
@@ -158,3 +158,14 @@ def test_message_that_is_not_due_needs_no_worker(page, message_url):
     InboxMessage.objects.update(scheduled_for=from_now(hours=1))
 
     assert get_reasons(page, message_url) == ["", "", ""]
+
+
+def test_sentence_counts_the_messages_in_blocked_streams(page):
+    stream_id = block_stream().stream_id
+    for _ in range(3):
+        create_message(stream_id=stream_id)
+
+    response = page.get("/queues/")
+
+    assert get_text(response, "#queue-counts a[href='/queues/streams/']") == "3 messages"
+    assert "No message" not in get_text(response, "#queue-counts")
