@@ -5,7 +5,7 @@ from typing import NamedTuple
 from uuid import uuid4
 
 from django.contrib.auth.models import AbstractBaseUser, AnonymousUser
-from django.db import transaction
+from django.db import DatabaseError, transaction
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log as audit
@@ -16,12 +16,15 @@ from deadletters.base.labels import display_name
 from deadletters.client.messaging.messages import PERIODIC_HEADER
 from deadletters.common.scheduled_runs import RunEvent, Step
 from deadletters.letters.queries.listing import get_querysets
-from deadletters.lifecycle.schedules import build_headers, create_run, record
+from deadletters.lifecycle.schedules import build_headers, create_run, record_quickly
 from deadletters.models import OperatorAction, RecoveryStatus, Schedule
 from deadletters.monitoring.schedules import entries, sending
 from deadletters.monitoring.schedules.status import State, Status, explain_missing_workers
 from queues.db import execute
+from queues.logs import get_logger
 from queues.store.controls import database_now
+
+log = get_logger(__name__)
 
 REQUESTED = "beat_task_run"
 FAILED = "beat_task_run_failed"
@@ -120,7 +123,10 @@ def send_entry(status: Status, *, version: int, user: AbstractBaseUser | Anonymo
         message = _("The broker did not confirm “%(name)s”, so it may or may not run. %(error)s")
         message %= {"name": name, "error": error}
     else:
-        record([RunEvent(run, Step.SENT_MANUALLY, run.sent_at, queue=schedule.queue or "")])
+        try:
+            record_quickly([RunEvent(run, Step.SENT_MANUALLY, run.sent_at, queue=schedule.queue or "")])
+        except DatabaseError as error:  # Keep the audit entry. The run's start will also record its send.
+            log.warning("manual_send_not_recorded", error=str(error))
         return Result(is_sent=True, message=_("Sent “%(name)s”.") % {"name": name})
     audit.record(actor=actor, action=FAILED, after=details | {"error": message})
     return Result(is_sent=False, message=message)

@@ -18,6 +18,7 @@ from django_celery_beat.models import PeriodicTask
 from deadletters.base.permissions import RECOVER, VIEW
 from deadletters.client.messaging.messages import PERIODIC_HEADER
 from deadletters.common.scheduled_runs import RUN_HEADER, RunEvent, RunHeader, Step
+from deadletters.lifecycle import schedules
 from deadletters.lifecycle.schedules import create_run, record
 from deadletters.models import DeadLetter, OperatorAction, RecoveryRun, RecoveryStatus, Schedule
 from deadletters.monitoring.schedules import entries, run_now, sending
@@ -28,6 +29,7 @@ from tests.support.brokers import drop_replies
 from tests.support.clock import advance
 from tests.support.draining import drain
 from tests.support.html import get_form_data, get_links, get_text, select, select_one
+from tests.support.locking import open_connection
 from tests.support.queued import create_pause, from_now
 from tests.support.schedules import CARTS, create_row, get_status, sends
 from tests.support.teams import join
@@ -264,6 +266,21 @@ def test_simultaneous_requests_send_once(operator, app, take):
         assert all(pool.map(request, range(4)))
 
     assert len(take()) == 1
+
+
+@pytest.mark.django_db(transaction=True)
+def test_locked_entry_is_sent_once_and_audited(admin_client, app, take, monkeypatch):
+    monkeypatch.setattr(schedules, "TIMEOUT_SECONDS", 0.1)
+    start_beat(app)
+    url = get_run_url()
+
+    with open_connection() as session:
+        session.execute("SELECT FROM deadletters_schedules FOR UPDATE")
+        assert submit(admin_client, url, {"version": 0})[0] == "success"
+    submit(admin_client, url, {"version": 0})
+
+    assert len(take()) == 1
+    assert list_actions() == ["beat_task_run"]
 
 
 def test_broker_that_is_down_gives_an_error_also_after_a_double_click(page, app, take, settings):
