@@ -13,6 +13,8 @@ TIMES = (
     "started_at",
     "run_sent_at",
     "run_state_since",
+    "earlier_sent_at",
+    "earlier_state_since",
     "succeeded_at",
     "success_sent_at",
     "failed_at",
@@ -32,6 +34,7 @@ class Migration(migrations.Migration):
         ),
         *(migrations.AddField("schedule", name, models.DateTimeField(null=True)) for name in TIMES),
         migrations.AddField("schedule", "run_state", models.TextField(choices=STATES, null=True)),
+        migrations.AddField("schedule", "earlier_state", models.TextField(choices=STATES, null=True)),
         migrations.AddField("schedule", "failure_letter_id", models.UUIDField(null=True)),
         migrations.AlterField("schedule", "name", models.TextField()),
         # The earlier schema has room for only one entry with each name.

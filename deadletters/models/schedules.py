@@ -4,7 +4,7 @@ from django.db import models
 
 
 class RunProgress(models.TextChoices):
-    """How far the newest run that has started has got. A run never returns to an earlier state."""
+    """The progress of a run that has started. A run never returns to an earlier state."""
 
     RUNNING = "running"
     RETRYING = "retrying"
@@ -40,6 +40,8 @@ class Schedule(models.Model):
         started_at: When the task last started. For `queues.send`, when the handler of its message last started.
         run_sent_at, run_state, run_state_since: The newest run that has started or ended, its `RunProgress`, and when
             it reached that state. If `sent_at` is later, the newest run waits in the broker or in the inbox.
+        earlier_sent_at, earlier_state, earlier_state_since: The same for one earlier run that has overlapped a later
+            run. It keeps this place until it ends, or until a later run has an outcome.
         succeeded_at, success_sent_at: The latest success, and the newest run that has succeeded.
         failed_at, failure_sent_at: The failure of the newest run that has failed. The success outweighs it, unless
             `failure_sent_at` is later than `success_sent_at`.
@@ -74,6 +76,9 @@ class Schedule(models.Model):
     run_sent_at = models.DateTimeField(null=True)
     run_state = models.TextField(choices=RunProgress, null=True)
     run_state_since = models.DateTimeField(null=True)
+    earlier_sent_at = models.DateTimeField(null=True)
+    earlier_state = models.TextField(choices=RunProgress, null=True)
+    earlier_state_since = models.DateTimeField(null=True)
     succeeded_at = models.DateTimeField(null=True)
     success_sent_at = models.DateTimeField(null=True)
     failed_at = models.DateTimeField(null=True)

@@ -18,8 +18,10 @@ from deadletters.common.scheduled_runs import RunEvent, Step
 from deadletters.letters.queries.listing import get_querysets
 from deadletters.lifecycle.schedules import build_headers, create_run, record_quickly
 from deadletters.models import OperatorAction, RecoveryStatus, Schedule
+from deadletters.models.schedules import RunProgress
 from deadletters.monitoring.schedules import entries, sending
 from deadletters.monitoring.schedules.status import State, Status, explain_missing_workers
+from deadletters.monitoring.schedules.timing import MAX_POSTPONEMENT
 from queues.db import execute
 from queues.logs import get_logger
 from queues.store.controls import database_now
@@ -73,9 +75,17 @@ def list_warnings(status: Status, now: datetime) -> list[str]:
         warnings.append(_("An earlier run is still running."))
     if status.retrying_since:
         warnings.append(_("An earlier run is waiting for a retry."))
+    if not (status.running_since or status.retrying_since) and _has_overlapped_run(status.entry.schedule, now):
+        warnings.append(_("An earlier run may still be running, because its end has not been recorded."))
     if status.state is State.PAUSED:
         warnings.append(_("The message will wait, because its type is paused."))
     return [*warnings, *filter(None, explain_missing_workers([status]))]
+
+
+def _has_overlapped_run(schedule: Schedule, now: datetime) -> bool:
+    """Return True if a recent run is unfinished although a later run has ended. An end can go unrecorded."""
+    since = schedule.earlier_state_since
+    return since is not None and since > now - MAX_POSTPONEMENT and schedule.earlier_state != RunProgress.ENDED
 
 
 def _has_unresolved_letter(schedule: Schedule, now: datetime) -> bool:

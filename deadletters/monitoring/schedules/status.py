@@ -72,7 +72,8 @@ class Status:
         queue: The entry's Celery queue, not masked. Empty if it is unknown, or the newest run waits in the inbox.
         sent_at: When the newest run was sent, if it has not started.
         is_in_inbox: That run is a message, which has left Celery's queue and waits for its handler.
-        running_since, retrying_since: At most one is set, while the newest run that has started is unfinished.
+        running_since, retrying_since: At most one is set, while the newest run that has started is unfinished, or an
+            earlier run that no outcome covers.
         failure: Set if the newest run that has an outcome has failed.
         is_send_overdue: The task or message could not be sent, and no letter reports that. The grace has passed for
             the first due time that has no success.
@@ -184,11 +185,16 @@ def _add_failures(statuses: Sequence[Status]) -> None:
 def _add_progress(status: Status) -> None:
     """Set the fields that describe the entry's unfinished runs."""
     schedule = status.entry.schedule
-    if _is_counted(status.entry, schedule.run_sent_at):
-        if schedule.run_state == RunProgress.RUNNING:
-            status.running_since = schedule.run_state_since
-        elif schedule.run_state == RunProgress.RETRYING:
-            status.retrying_since = schedule.run_state_since
+    sent_at, state, since = schedule.run_sent_at, schedule.run_state, schedule.run_state_since
+    if state == RunProgress.ENDED and schedule.earlier_sent_at:
+        outcomes = filter(None, [schedule.success_sent_at, schedule.failure_sent_at])
+        if all(outcome < schedule.earlier_sent_at for outcome in outcomes):
+            sent_at, state, since = schedule.earlier_sent_at, schedule.earlier_state, schedule.earlier_state_since
+    if _is_counted(status.entry, sent_at):
+        if state == RunProgress.RUNNING:
+            status.running_since = since
+        elif state == RunProgress.RETRYING:
+            status.retrying_since = since
     if _is_counted(status.entry, schedule.sent_at) and schedule.sent_at != schedule.run_sent_at:
         status.sent_at = schedule.sent_at
         status.is_in_inbox = schedule.sent_at == schedule.queued_sent_at

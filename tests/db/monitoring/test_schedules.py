@@ -208,6 +208,32 @@ def test_later_runs_that_hang_too_postpone_nothing(daily):
     assert get_status(SIX + DAY + MINUTE).state == "missed"
 
 
+@pytest.mark.parametrize("is_reported_late", [False, True])
+@pytest.mark.parametrize(("end", "state"), [(Step.SUCCEEDED, "on_time"), (Step.ENDED, "missed")])
+def test_slow_run_postpones_a_miss_while_later_runs_are_ignored(daily, is_reported_late, end, state):
+    steps = [(Step.STARTED, SIX)]
+    steps += [(step, SIX + minutes * MINUTE) for minutes in (5, 10) for step in (Step.STARTED, Step.ENDED)]
+    for step, at in reversed(steps) if is_reported_late else steps:
+        record_step(step, at=at)
+
+    status = get_status(SIX + 2 * HOUR)
+    assert (status.state, status.running_since) == ("running", SIX)
+    assert get_status(SIX + DAY).state == "missed"
+
+    record_step(end, at=SIX + 2 * HOUR, sent_at=SIX)
+    assert get_status(SIX + 2 * HOUR).state == state
+
+
+def test_run_whose_end_was_lost_hides_neither_a_later_success_nor_a_later_slow_run(daily):
+    record_start(at=SIX)
+    record_success(at=SIX + HOUR)
+    assert get_status(SIX + 2 * HOUR).state == "on_time"
+
+    record_start(at=SIX + DAY)
+    record_step(Step.ENDED, at=SIX + DAY + HOUR)
+    assert get_status(SIX + DAY + 2 * HOUR).running_since == SIX + DAY
+
+
 def test_slow_run_postpones_a_miss_while_the_next_waits_in_its_stream():
     start_beat({"carts": sends(schedule=300)})
     count_from(SIX - 5 * MINUTE)

@@ -388,6 +388,18 @@ def test_confirmation_warns_of_unfinished_runs_and_of_a_missing_worker(page, app
     assert "paused" in get_warnings(page)[0]
 
 
+def test_confirmation_warns_of_a_run_that_outlasts_a_later_run(page, app):
+    start_beat(app)
+    slow, quick = (create_run(Schedule.objects.get(), database_now()) for _ in range(2))
+
+    record([RunEvent(slow, Step.STARTED, slow.sent_at), RunEvent(quick, Step.SUCCEEDED, quick.sent_at)])
+    warning, no_worker = get_warnings(page)
+    assert "running" in warning
+
+    record([RunEvent(slow, Step.SUCCEEDED, database_now())])
+    assert get_warnings(page) == [no_worker]
+
+
 @pytest.mark.usefixtures("woken")
 def test_open_letter_replaces_the_button_with_recover(page, app, take):
     @handles(CARTS)

@@ -1,6 +1,7 @@
 -- Store what has happened to the runs of beat entries. models/schedules.py describes the columns.
 
--- Applies events to their entries. Events may arrive late, twice or out of order, and the result is the same.
+-- Applies events to their entries. Events may arrive late, twice or out of order, and the result is the same, except
+-- for which of several overlapping runs is kept as the earlier run.
 --
 -- An event is ignored unless its entry has the run's task and message type, so a header that names another job's entry
 -- has no effect. The first run of a new entry can arrive before its definition, so an unknown entry gets a placeholder.
@@ -13,6 +14,9 @@ DECLARE
     v_latest CONSTANT timestamptz := clock_timestamp() + interval '5 minutes';
     v_states CONSTANT text[] := '{running, retrying, ended}';
     v_event record;
+    v_entry deadletters_schedules;
+    v_covered_until timestamptz;
+    v_has_room boolean;
 BEGIN
     INSERT INTO deadletters_schedules (
            app, name, task, message_type, timing, source, is_enabled, is_reported, is_placeholder, counts_from)
@@ -48,6 +52,25 @@ BEGIN
                AND (sent_at IS NULL OR sent_at < v_event.sent_at OR (sent_at = v_event.sent_at AND v_event.queue <> ''));
         END IF;
         IF v_event.state IS NOT NULL THEN
+            -- Keep an unfinished run that overlaps a later run, which may end at once because it finds a lock taken.
+            SELECT * INTO v_entry FROM deadletters_schedules WHERE id = v_event.id FOR NO KEY UPDATE;
+            v_covered_until := greatest(v_entry.success_sent_at, v_entry.failure_sent_at, v_entry.counts_from);
+            v_has_room := v_entry.earlier_sent_at IS NULL OR v_entry.earlier_state = 'ended'
+                          OR v_entry.earlier_sent_at <= v_covered_until;
+            IF v_event.sent_at > v_entry.run_sent_at AND v_entry.run_state <> 'ended' AND v_has_room THEN
+                UPDATE deadletters_schedules
+                   SET earlier_sent_at = run_sent_at, earlier_state = run_state, earlier_state_since = run_state_since
+                 WHERE id = v_event.id;
+            ELSIF v_event.sent_at < v_entry.run_sent_at THEN
+                UPDATE deadletters_schedules
+                   SET earlier_sent_at = v_event.sent_at, earlier_state = v_event.state, earlier_state_since = v_event.at
+                 WHERE id = v_event.id
+                   AND CASE WHEN earlier_sent_at = v_event.sent_at
+                            THEN (array_position(v_states, earlier_state), v_event.at)
+                               < (array_position(v_states, v_event.state), earlier_state_since)
+                            ELSE v_has_room AND v_event.sent_at > v_covered_until END;
+            END IF;
+
             UPDATE deadletters_schedules
                SET run_sent_at = v_event.sent_at, run_state = v_event.state, run_state_since = v_event.at
              WHERE id = v_event.id
