@@ -157,7 +157,7 @@ def _collect_schedules(now: datetime) -> Iterator[Metric]:
     by_label: defaultdict[str, bool] = defaultdict(bool)  # Masking can give two entries the same label.
     for status in schedules.list_statuses(now):
         if status.state not in (schedules.State.DISABLED, schedules.State.NOT_WATCHED):
-            is_missed = status.state is schedules.State.MISSED or status.is_send_overdue
+            is_missed = status.state is schedules.State.MISSED or status.is_failure_overdue
             by_label[mask_text(status.entry.schedule.name)] |= is_missed
     for label, is_missed in by_label.items():
         missed.add_metric([label], is_missed)

@@ -46,7 +46,7 @@ def check_schedules(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[F
     missed = {
         f"suspected:{entry_id}": status
         for entry_id, status in statuses.items()
-        if (status.state is State.MISSED or status.is_send_overdue) and entry_id not in reported_ids
+        if (status.state is State.MISSED or status.is_failure_overdue) and entry_id not in reported_ids
     }
     suspected = rule.alerts.filter(key__startswith="suspected:")
     suspected.exclude(key__in=missed).delete()
@@ -136,7 +136,7 @@ def _is_suppressed(status: Status, outages: Mapping[str, datetime], now: datetim
     source, name = status.job
     grace = status.entry.timing.get_grace(status.due_at or now)
     keys = ["outage::", f"outage:{source}:", f"outage:{source}:{name}"]
-    if not status.is_send_overdue:  # A task that beat could not send has not reached its queue.
+    if not status.is_failure_overdue:  # A missing worker does not explain a failure.
         keys.append(f"outage:::{status.queue}")
     return any(outages[key] > now - grace for key in keys if key in outages)
 
@@ -156,9 +156,10 @@ def _describe_missed(key: str, statuses: Sequence[Status]) -> Finding:
 
 def _describe_entry(status: Status) -> str:
     """Return the notification's line about an entry: when it was due, and what is known about its run."""
-    if status.is_send_overdue and status.failure:
+    if status.is_failure_overdue and status.failure:
         error = excerpt(mask_name(status.failure.error), MAX_ERROR_LENGTH)
-        return f"{_name(status)} could not be sent at {format_time(status.failure.at)}. {error}"
+        outcome = "could not be sent" if status.is_send_overdue else "failed without a letter"
+        return f"{_name(status)} {outcome} at {format_time(status.failure.at)}. {error}"
     sentences = [f"{_name(status)} was due at {format_time(status.due_at)}." if status.due_at else _name(status)]
     if status.running_since:
         sentences.append(f"It has been running since {format_time(status.running_since)}.")

@@ -5,7 +5,7 @@ entry is next due after the newest run that has succeeded or failed, and is miss
 passed.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import NamedTuple
@@ -75,8 +75,8 @@ class Status:
         running_since, retrying_since: At most one is set, while the newest run that has started is unfinished, or an
             earlier run that no outcome covers.
         failure: Set if the newest run that has an outcome has failed.
-        is_send_overdue: The task or message could not be sent, and no letter reports that. The grace has passed for
-            the first due time that has no success.
+        is_failure_overdue: No letter reports the failure, as with an excluded error or a failed send. The grace has
+            passed for the first due time that has no success.
     """
 
     entry: Entry
@@ -91,7 +91,12 @@ class Status:
     running_since: datetime | None = None
     retrying_since: datetime | None = None
     failure: Failure | None = None
-    is_send_overdue: bool = False
+    is_failure_overdue: bool = False
+
+    @property
+    def is_send_overdue(self) -> bool:
+        """Whether the overdue failure is that of beat or of the task `queues.send`, so that the job has not run."""
+        return self.is_failure_overdue and (self.entry.schedule.is_send_failure or self.job.source == INBOX)
 
     def get_next_run(self, now: datetime) -> datetime | None:
         """Return when beat will next send the entry. For an interval, that can be an estimate."""
@@ -237,7 +242,7 @@ def _judge(status: Status, now: datetime) -> None:
         status.state = State.MISSED
     elif status.failure:
         status.state = State.FAILED
-        status.is_send_overdue = not is_active and _is_send_overdue(entry, now)
+        status.is_failure_overdue = _is_failure_overdue(entry, now, get_allowance)
     elif is_active:
         status.state = State.RETRYING if status.retrying_since else State.RUNNING
     elif due_at and due_at <= now - CLOCK_SKEW:
@@ -246,14 +251,12 @@ def _judge(status: Status, now: datetime) -> None:
         status.state = State.ON_TIME
 
 
-def _is_send_overdue(entry: Entry, now: datetime) -> bool:
+def _is_failure_overdue(entry: Entry, now: datetime, get_allowance: Callable[[datetime], timedelta]) -> bool:
     schedule = entry.schedule
-    # The task `queues.send` fails without a letter if Celery's failures are not captured.
-    is_unsent = schedule.is_send_failure or (schedule.source == INBOX and schedule.failure_letter_id is None)
-    if not is_unsent or not _is_counted(entry, schedule.failure_sent_at):
+    if schedule.failure_letter_id or not _is_counted(entry, schedule.failure_sent_at):
         return False
     due_at = _get_due_time(entry, schedule.success_sent_at)
-    return due_at is not None and now - due_at >= entry.timing.get_grace(due_at)
+    return due_at is not None and now - due_at >= get_allowance(due_at)
 
 
 def _explain(missed: Sequence[Status]) -> None:

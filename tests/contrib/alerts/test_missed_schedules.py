@@ -7,7 +7,16 @@ from deadletters.contrib.alerts.models import AlertKind, AlertRule
 from queues.maintenance import beat_watch
 from queues.models import DueWork
 from tests.support.queued import from_now
-from tests.support.schedules import create_row, create_run_letter, record_success, sends, start_beat
+from tests.support.schedules import (
+    CAPTURE,
+    count_success,
+    create_row,
+    create_run_letter,
+    record_failure,
+    record_success,
+    sends,
+    start_beat,
+)
 
 
 def check_for(timeline, minutes, step=1):
@@ -57,6 +66,20 @@ def test_failure_neither_resolves_nor_repeats_the_alert(timeline):
     check_for(timeline, 300, step=60)
 
     assert len(list_alerts(timeline)) == 1
+
+
+def test_entry_that_always_fails_without_a_letter_is_reported_once(timeline, settings):
+    settings.DEADLETTERS = settings.DEADLETTERS | {"CONNECTORS": CAPTURE}
+    count_success(from_now(), "shop.sync", "celery")
+    start_beat({"sync": {"task": "shop.sync", "schedule": 3600}})
+
+    for _ in range(5):
+        check_for(timeline, 60, step=60)
+        record_failure("sync", error="builtins.KeyError")
+
+    ((_, alert),) = list_alerts(timeline)
+    assert "failed without a letter" in alert.body
+    assert "KeyError" in alert.body
 
 
 @pytest.mark.parametrize("end", [lambda rows: rows.update(enabled=False), lambda rows: rows.delete()])
