@@ -6,11 +6,11 @@ The state is in the rule's `Alert` rows, whose keys are:
 - `missed:<entry>:<notification>`: The entry was reported at `last_seen_at`, together with the others of that
   notification.
 - `outage:<source>:<type>`: An alert about beat or the workers was last open at `last_seen_at`. An empty part means any.
-- `outage:::<queue>`: The same, for the channel's alert about a Celery queue without a worker.
+- `outage:::<queue>`: A Celery queue that the channel has an alert about last had the state `NO_WORKER` at that time.
 """
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from uuid import uuid4
@@ -23,6 +23,7 @@ from deadletters.contrib.alerts.conditions import matches_type
 from deadletters.contrib.alerts.findings import ACTION_NEEDED, RESOLVED, Finding, build_path, format_time, mask_name
 from deadletters.contrib.alerts.incidents.check import BEAT
 from deadletters.contrib.alerts.models import Alert, AlertKind, AlertRule, Incident, IncidentCategory, Severity
+from deadletters.monitoring.celery_queues import QueueState, QueueStatus, list_sources
 from deadletters.monitoring.schedules.entries import get_capturing_connectors
 from deadletters.monitoring.schedules.status import State, Status, list_statuses
 from deadletters.monitoring.schedules.timing import MAX_GRACE, MIN_GRACE
@@ -41,7 +42,8 @@ def check_schedules(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[F
     reported = list(rule.alerts.filter(key__startswith="missed:"))
     findings = list(_resolve(reported, statuses, is_pager=is_pager))
 
-    outages = _track_outages(rule, now) if statuses else {}
+    queues = _list_unserved_queues(rule, now) if statuses else []
+    outages = _track_outages(rule, queues, now) if statuses else {}
     reported_ids = {alert.key.split(":")[1] for alert in reported}
     missed = {
         f"suspected:{entry_id}": status
@@ -53,7 +55,9 @@ def check_schedules(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[F
     Alert.objects.bulk_create([Alert(rule=rule, key=key, last_seen_at=now) for key in missed], ignore_conflicts=True)
     confirmed_keys = set(suspected.filter(last_seen_at__lte=now - CONFIRM_AFTER).values_list("key", flat=True))
     confirmed = [
-        status for key, status in missed.items() if key in confirmed_keys and not _is_suppressed(status, outages, now)
+        status
+        for key, status in missed.items()
+        if key in confirmed_keys and not _is_suppressed(status, outages, queues, now)
     ]
     if confirmed:
         key = uuid4().hex
@@ -104,7 +108,16 @@ def _has_succeeded(status: Status, *, reported_at: datetime) -> bool:
     return bool(status.last_success_at and status.last_success_at > reported_at - MIN_GRACE)
 
 
-def _track_outages(rule: AlertRule, now: datetime) -> dict[str, datetime]:
+def _list_unserved_queues(rule: AlertRule, now: datetime) -> list[QueueStatus]:
+    """Return the queues that have an open alert and still no known worker. Such an alert can outlast its cause."""
+    # Only the same channel counts, because a line in a chat must not replace a page about a missed schedule.
+    if not (names := list_reported_queues(rule.channel)):
+        return []
+    sources = list_sources(list(get_capturing_connectors()), now=now)
+    return [queue for source in sources for queue in source.queues if queue.name in names and not queue.workers]
+
+
+def _track_outages(rule: AlertRule, queues: Collection[QueueStatus], now: datetime) -> dict[str, datetime]:
     """Record which alerts about beat and the workers are open. Return when each recent one last was, by key."""
     alerts = Alert.objects.filter(rule__is_enabled=True)
     keys = []
@@ -119,8 +132,7 @@ def _track_outages(rule: AlertRule, now: datetime) -> dict[str, datetime]:
     )
     lanes = not_drained.exclude(severity=Severity.NONE).values_list("lane", flat=True).distinct()
     keys += [f"outage:{INBOX}:{lane}" for lane in lanes]
-    # Only the same channel counts, because a line in a chat must not replace a page about a missed schedule.
-    keys += [f"outage:::{queue}" for queue in list_reported_queues(rule.channel)]
+    keys += {f"outage:::{queue.name}" for queue in queues if queue.state is QueueState.NO_WORKER}
     Alert.objects.bulk_create(
         [Alert(rule=rule, key=key, last_seen_at=now) for key in keys],
         update_conflicts=True,
@@ -128,16 +140,25 @@ def _track_outages(rule: AlertRule, now: datetime) -> dict[str, datetime]:
         update_fields=["last_seen_at"],
     )
     outages = rule.alerts.filter(key__startswith="outage:")
-    outages.filter(last_seen_at__lt=now - MAX_GRACE).delete()
+    unserved_keys = [f"outage:::{queue.name}" for queue in queues]
+    outages.filter(last_seen_at__lt=now - MAX_GRACE).exclude(key__in=unserved_keys).delete()
     return dict(outages.values_list("key", "last_seen_at"))
 
 
-def _is_suppressed(status: Status, outages: Mapping[str, datetime], now: datetime) -> bool:
+def _is_suppressed(
+    status: Status, outages: Mapping[str, datetime], queues: Collection[QueueStatus], now: datetime
+) -> bool:
     source, name = status.job
     grace = status.entry.timing.get_grace(status.due_at or now)
     keys = ["outage::", f"outage:{source}:", f"outage:{source}:{name}"]
     if not status.is_failure_overdue:  # A missing worker does not explain a failure.
         keys.append(f"outage:::{status.queue}")
+        stuck_at = outages.get(keys[-1])
+        if stuck_at and any(queue.name == status.queue for queue in queues):
+            # The queue's notification stands for the entries that it has held up, until one of their runs starts.
+            schedule = status.entry.schedule
+            if max(schedule.counts_from, schedule.run_state_since or stuck_at) <= stuck_at:
+                return True
     return any(outages[key] > now - grace for key in keys if key in outages)
 
 

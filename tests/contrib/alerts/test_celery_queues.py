@@ -12,7 +12,7 @@ from deadletters.models import CeleryQueue, QueueProblem, RemoteSource, SourceWo
 from tests.support.admin_rows import admin_url
 from tests.support.celery_queues import add_samples, add_worker
 from tests.support.html import get_form_data, get_invalid_fields
-from tests.support.schedules import CAPTURE, sends, start_beat
+from tests.support.schedules import CAPTURE, record_success, sends, start_beat
 
 RULE = str(AlertKind.NO_WORKER.label)
 
@@ -187,6 +187,28 @@ def test_schedule_that_stays_missed_after_the_worker_has_returned_is_reported(ti
 
     measure(timeline, [0], "celery", step=61)
     assert len(list_alerts(timeline, "Schedule missed")) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("change", [None, "worker", "success", "new entry"])
+def test_queue_that_is_not_measured_stands_only_for_the_schedules_that_it_still_holds_up(timeline, change):
+    item = sends(options={"queue": "mail"})
+    start_beat({"digest": item})
+    report(timeline, "celery")
+    measure(timeline, [500, None], "celery")
+
+    match change:
+        case "worker":
+            add_worker("celery", "mail")
+            SourceWorker.objects.update(checks=[CAPABILITY])
+        case "success":
+            record_success("digest")
+        case "new entry":
+            start_beat({"digest": item, "invoices": item})
+    measure(timeline, [None] * 4, "celery", step=60)
+
+    name = "“invoices”" if change == "new entry" else "“digest”"
+    assert [name in alert.title for alert in list_alerts(timeline, "Schedule missed")] == [True] * bool(change)
 
 
 @pytest.mark.slow
