@@ -44,7 +44,7 @@ from queues.workers import schedule
 MAX_ENTRIES = 2_000
 """How many rows of django-celery-beat are read, starting with the enabled ones."""
 ABANDONED_AFTER = timedelta(days=7)
-"""A beat's report deletes the entries of other apps that have been silent for this long, such as a renamed app."""
+"""A beat's report deletes an entry of another app, such as a renamed app, that has been overdue for this long."""
 PLACEHOLDER_LIFETIME = timedelta(minutes=2)
 BEAT_MARKER = "schedules reported"
 """The name of a `DueWork` row that is not a job. It exists once a beat that names its entries has started."""
@@ -110,9 +110,7 @@ def report(app: Celery, *, uses_rows: bool = False, disabled: Collection[str] = 
         copy(each)
         for each in stored.values()
         # Only the entries that an earlier version has reported have no `reported_at`.
-        if each.reported_at
-        and each.app != app_name
-        and max(each.reported_at, each.beat_sent_at or each.reported_at) > now - ABANDONED_AFTER
+        if each.reported_at and each.app != app_name and not _is_abandoned(each, each.reported_at, now)
     ]
     for name, item in list(({} if uses_rows else app.conf.beat_schedule).items()):
         task = str(item["task"])
@@ -128,6 +126,16 @@ def report(app: Celery, *, uses_rows: bool = False, disabled: Collection[str] = 
             each.queue = clean_name(routes.get(task, ""))
         reported.append(_continue(each, stored))
     _replace(reported, stored, now)
+
+
+def _is_abandoned(each: Schedule, reported_at: datetime, now: datetime) -> bool:
+    """Return True if the entry's beat has long been silent. An entry that can be missed counts from its due time."""
+    seen_at = max(reported_at, each.beat_sent_at or reported_at)
+    if seen_at > now - ABANDONED_AFTER:
+        return False
+    is_watched = each.is_enabled and each.source and each.has_current_workers
+    due_at = Timing(**each.timing).get_due_time(seen_at) if is_watched else None
+    return due_at is None or due_at <= now - ABANDONED_AFTER
 
 
 def _lock() -> None:

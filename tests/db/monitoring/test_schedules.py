@@ -5,6 +5,7 @@ from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
 import pytest
+from celery import Celery
 from celery.schedules import crontab
 from django_celery_beat.models import ClockedSchedule, CrontabSchedule, IntervalSchedule, PeriodicTask
 
@@ -351,6 +352,18 @@ def test_entry_that_beat_no_longer_has_is_deleted(missed):
     start_beat({"other": sends()})
 
     assert get_states() == {"other": "not_due"}
+
+
+def test_entry_of_another_apps_silent_beat_is_missed_before_it_is_deleted():
+    other = Celery("billing", set_as_current=False)
+    monthly = sends(schedule=30 * 86_400)
+    other.conf.beat_schedule = {"monthly": monthly, "hourly": sends(), "disabled": monthly | {"enabled": False}}
+    entries.report(other)
+
+    for days, states in [(8, {"monthly": "not_due"}), (36, {"monthly": "missed"}), (38, {})]:
+        Schedule.objects.update(reported_at=from_now(days=-days), counts_from=from_now(days=-days))
+        start_beat({})
+        assert get_states() == states
 
 
 def test_entry_counts_from_a_restore(missed, operator):
