@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any, NamedTuple, Self
 
+from celery import Celery
 from django.utils.crypto import salted_hmac
 
 _BEAT_HEADER = "celery_beat_task"
@@ -36,16 +37,30 @@ class Call(NamedTuple):
         return cls(str(item["task"]), list(item.get("args") or ()), {**(item.get("kwargs") or {})}, options)
 
 
-def get_call_digest(item: Mapping[str, Any]) -> str:
-    """Return the digest of an item of `beat_schedule`, or "" if its call cannot be compared.
+def get_call_digest(item: Mapping[str, Any], app: Celery) -> str:
+    """Return the digest of an item of `beat_schedule` and of its route, or "" if its call cannot be compared.
 
     The digest is keyed with SECRET_KEY, so that a reader of the database cannot check a guess at an argument.
     """
     try:
-        text = json.dumps(_normalize(Call.from_item(item)))
+        call = Call.from_item(item)
+        text = json.dumps([_normalize(call), _describe_route(call, app)])
     except Exception:  # Pickling an argument runs the project's code.
         return ""
     return salted_hmac("deadletters.schedule", text, algorithm="sha256").hexdigest()
+
+
+def _describe_route(call: Call, app: Celery) -> list[str]:
+    """Return the destination that the app's settings give a call. The task's own options are code, which is shared."""
+    if call.options.get("queue"):
+        return []
+    try:
+        route = app.amqp.router.lookup_route(call.task, call.args, call.kwargs, dict(call.options)) or {}
+    except Exception:  # A router is the project's code, and may need the task, which not every process has imported.
+        return []
+    options = {"queue": route} if isinstance(route, str) else route
+    parts = [options.get("queue") or app.conf.task_default_queue, options.get("exchange"), options.get("routing_key")]
+    return [str(getattr(part, "name", part)) for part in parts]
 
 
 def _normalize(value: object) -> object:

@@ -120,7 +120,7 @@ def report(app: Celery, *, uses_rows: bool = False, disabled: Collection[str] = 
         each = _build(name, task, item.get("args"), item.get("kwargs"), timing, now)
         each.app, each.is_reported, each.reported_at = app_name, True, now
         each.is_enabled = bool(item.get("enabled", True)) and name not in disabled  # RedBeat has this key.
-        each.digest = calls.get_call_digest(item)
+        each.digest = calls.get_call_digest(item, app)
         each.queue = _get_queue(item.get("options") or {})
         if each.queue == "":
             each.queue = clean_name(routes.get(task, ""))

@@ -62,8 +62,8 @@ def _explain_unavailable(entry: Entry, app: Celery, items: dict[str, Mapping[str
     if schedule.name not in items:  # A module of tasks may add the entry.
         _import_tasks(app)
         items |= _list_items(app)
-    if schedule.name not in items or get_call_digest(items[schedule.name]) != schedule.digest:
-        return _("This process and beat differ in the entry’s task, arguments or options, or in SECRET_KEY.")
+    if schedule.name not in items or get_call_digest(items[schedule.name], app) != schedule.digest:
+        return _("This process and beat differ in the entry’s task, arguments, options or route, or in SECRET_KEY.")
     return ""
 
 

@@ -4,12 +4,17 @@ from datetime import UTC, datetime
 from decimal import Decimal
 
 import pytest
+from celery import Celery
 from celery.beat import BeatLazyFunc
 from kombu import Queue
 
-from deadletters.monitoring.schedules.calls import get_call_digest
+from deadletters.monitoring.schedules import calls
 
 ITEM = {"task": "shop.sync", "args": [1], "kwargs": {"a": 1, "b": {"x", "y"}}, "options": {"queue": "sync"}}
+
+
+def get_call_digest(item):
+    return calls.get_call_digest(item, Celery(set_as_current=False))
 
 
 @pytest.mark.parametrize(

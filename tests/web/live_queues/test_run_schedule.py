@@ -191,6 +191,22 @@ def test_entry_that_this_process_cannot_send_as_beat_does_is_not_offered(
     assert not list_actions()
 
 
+@pytest.mark.parametrize("has_route", [False, True])
+def test_entry_is_sent_only_if_this_process_routes_it_as_beat_does(admin_client, app, take, has_route):
+    queue = f"q{uuid4().hex}"
+    routes = {"queues.send": {"queue": queue}}
+    beat = Celery("shop", set_as_current=False)
+    beat.conf.update(task_routes=routes, task_default_queue=app.conf.task_default_queue)
+    start_beat(beat)
+    app.conf.update(beat_schedule=beat.conf.beat_schedule, task_routes=routes if has_route else None)
+
+    response = admin_client.post(get_run_url(), {"version": 0})
+
+    assert response.status_code == (302 if has_route else 409)
+    assert len(take(queue)) == has_route
+    assert not take()
+
+
 def test_entry_that_a_module_of_tasks_adds_is_offered(page, app):
     start_beat(app)
     app.conf.beat_schedule = {}
