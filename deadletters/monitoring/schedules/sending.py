@@ -55,8 +55,10 @@ def _explain_unavailable(entry: Entry, app: Celery, items: dict[str, Mapping[str
         return _("This process would run the task itself, because task_always_eager is set.")
     if not schedule.is_reported:  # Beat reads the same row.
         return ""
-    if not schedule.digest:
+    if not schedule.has_current_beat:
         return _("Beat has reported nothing to compare the entry with. It may have an older version.")
+    if not schedule.digest:
+        return _("The entry’s arguments or options cannot be compared with beat’s. They may contain a lambda.")
     if schedule.app != get_app_name(app):
         return _("The entry belongs to another Celery app.")
     if schedule.name not in items:  # A module of tasks may add the entry.

@@ -176,7 +176,7 @@ def test_entry_that_this_process_cannot_send_as_beat_does_is_not_offered(
         case "app":
             Schedule.objects.update(app="billing")
         case "old beat":
-            Schedule.objects.update(digest="")
+            Schedule.objects.update(digest="", reported_at=None, has_current_beat=False)
         case "disabled":
             Schedule.objects.update(is_enabled=False)
         case "eager":
@@ -205,6 +205,12 @@ def test_entry_is_sent_only_if_this_process_routes_it_as_beat_does(admin_client,
     assert response.status_code == (302 if has_route else 409)
     assert len(take(queue)) == has_route
     assert not take()
+
+
+def test_refusal_of_a_lambda_names_its_cause(admin_client, app):
+    start_beat(app, {"task": "shop.sync", "schedule": 60, "args": [BeatLazyFunc(lambda: 1)]})
+
+    assert "lambda" in get_text(admin_client.get(get_run_url()), "[role=alert]")
 
 
 def test_entry_that_a_module_of_tasks_adds_is_offered(page, app):
