@@ -3,9 +3,12 @@
 import pytest
 from django_celery_beat.models import PeriodicTask
 
+from deadletters.common.scheduled_runs import CAPABILITY
 from deadletters.contrib.alerts.models import AlertKind, AlertRule
+from deadletters.models import SourceWorker
 from queues.maintenance import beat_watch
 from queues.models import DueWork
+from tests.support.celery_queues import add_worker
 from tests.support.queued import from_now
 from tests.support.schedules import (
     CAPTURE,
@@ -70,10 +73,13 @@ def test_failure_neither_resolves_nor_repeats_the_alert(timeline):
 
 def test_entry_that_always_fails_without_a_letter_is_reported_once(timeline, settings):
     settings.DEADLETTERS = settings.DEADLETTERS | {"CONNECTORS": CAPTURE}
+    add_worker("celery", "celery")
+    SourceWorker.objects.update(checks=[CAPABILITY])
     count_success(from_now(), "shop.sync", "celery")
     start_beat({"sync": {"task": "shop.sync", "schedule": 3600}})
 
     for _ in range(5):
+        SourceWorker.objects.update(last_seen_at=from_now())
         check_for(timeline, 60, step=60)
         record_failure("sync", error="builtins.KeyError")
 
