@@ -1,5 +1,6 @@
 """Find the queue to which an app's current code sends each task."""
 
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import cache
 
@@ -9,6 +10,8 @@ from deadletters.client.messaging.messages import route
 
 MAX_ROUTES = 2_000
 """The maximum number of tasks whose queues a heartbeat reports."""
+CONFIGURED_PREFIX = "task_routes:"
+"""Starts a key of a heartbeat's `routes` that stands for an entry of the setting `task_routes`, and not for a task."""
 
 
 @cache
@@ -23,6 +26,33 @@ def list_routes(app: Celery) -> dict[str, str]:
         with suppress(Exception):  # A router is the application's code.
             routes[name] = _find_queue(app, app.tasks[name])
     return routes
+
+
+def build_route_table(app: Celery, is_excluded: Callable[[str], bool]) -> dict[str, str]:
+    """Return a heartbeat's `routes`: those of the captured tasks, and the other queues that `task_routes` names.
+
+    A task that only its own workers import is not registered here, but its queue must be measured when they are down.
+    """
+    routes = {task: queue for task, queue in list_routes(app).items() if not is_excluded(task)}
+    queues = set(routes.values())
+    for pattern, options in _list_configured(app):
+        name = str(getattr(pattern, "pattern", pattern))
+        queue = options.get("queue") if isinstance(options, Mapping) else options
+        queue = getattr(queue, "name", queue)
+        is_skipped = name in app.tasks or name.startswith(("celery.", "deadletters.", "queues.")) or is_excluded(name)
+        if queue and isinstance(queue, str) and queue not in queues and not is_skipped:
+            routes[CONFIGURED_PREFIX + name] = queue
+    return routes
+
+
+def _list_configured(app: Celery) -> list[tuple[object, object]]:
+    """Return the (task name or pattern, options) pairs of `task_routes`. Router functions have none."""
+    routers = app.conf.task_routes
+    pairs: list[tuple[object, object]] = []
+    for router in routers if isinstance(routers, list | tuple) else [routers]:
+        with suppress(TypeError, ValueError):  # The router is a function, or the path of one.
+            pairs += dict(router).items()
+    return pairs
 
 
 def _find_queue(app: Celery, task: Task) -> str:

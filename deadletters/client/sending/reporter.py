@@ -28,7 +28,7 @@ from deadletters.client import check_task
 from deadletters.client.logs import log, reset_repeats
 from deadletters.client.messaging.brokers import describe_broker, get_broker_addresses, get_visibility_timeout
 from deadletters.client.messaging.messages import MOVES_CHECK
-from deadletters.client.messaging.routes import list_routes
+from deadletters.client.messaging.routes import build_route_table
 from deadletters.client.sending.backoff import Backoff
 from deadletters.client.sending.parking import Parking
 from deadletters.client.sending.queue_probe import QueueProbe
@@ -174,7 +174,7 @@ class Reporter(threading.Thread):
 
         # The content of heartbeats.
         self.brokers = list(dict.fromkeys([*get_broker_addresses(worker.app), *capture.options.broker_aliases]))
-        self.routes = {task: queue for task, queue in list_routes(worker.app).items() if not capture.is_excluded(task)}
+        self.routes = build_route_table(worker.app, capture.is_excluded)
         self.worker_id = str(uuid4())
         self.was_broker_lost = False
         self.status: Status = {}

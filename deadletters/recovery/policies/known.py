@@ -10,6 +10,7 @@ from uuid import UUID
 from django.db.models import BooleanField, F, Func, Max, Q, QuerySet, Value
 from django.db.models.functions import Left
 
+from deadletters.client.messaging.routes import CONFIGURED_PREFIX
 from deadletters.contents.payloads.page_errors import hide_in_letter_error
 from deadletters.groups.refingerprint import parse_errors
 from deadletters.lifecycle.rules import ORDINARY_CAUSES
@@ -84,7 +85,7 @@ def list_tasks(source: str, pattern: str = "") -> list[tuple[str, str]]:
     route_tables = SourceWorker.objects.filter(in_source).values("source", "routes_hash").annotate(newest=Max("pk"))
     workers = SourceWorker.objects.filter(pk__in=route_tables.order_by("-newest").values("newest")[:MAX_BUILDS])
     for routes, worker_source in workers.values_list("routes", "source"):
-        tasks.update((name, worker_source) for name in routes)
+        tasks.update((name, worker_source) for name in routes if not name.startswith(CONFIGURED_PREFIX))
 
     if source in ("", INBOX):
         # A `Generation` with the source "" is a build of this project. `types` has the message types that it handles.
