@@ -94,7 +94,9 @@ class CeleryQueue(models.Model):
         oldest, this_minute = seconds - HISTORY.total_seconds(), seconds - seconds % 60
         self.history = [sample for sample in self.history if oldest < sample[0] < this_minute] + [[seconds, length]]
         self.length, self.measured_at, self.consumers, self.problem = length, at, consumers, ""
+        self._update_base_length(length)
 
+    def _update_base_length(self, length: int) -> None:
         self.base_length = min(self.base_length or length, length)
         if (earlier_length := self._get_earlier_length()) is not None:
             is_growing = length >= earlier_length + MIN_GROWTH

@@ -162,7 +162,7 @@ class SourceWorker(models.Model):
         worker_id: Chosen by the worker each time that it starts.
         name: For display, such as "celery@host".
         destinations: The queues for which the worker claims recoveries.
-        routes: The queue to which the worker's code sends each task.
+        routes: The queue to which the worker's code sends each task, and the other queues of `task_routes`.
         brokers: The addresses of the worker's broker, without credentials.
         visibility_timeout: Seconds until the broker redelivers a message that a killed worker had taken.
         spool_id: The same for all workers that share a spool, or "" if it is unknown.

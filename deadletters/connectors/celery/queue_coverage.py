@@ -111,6 +111,8 @@ def load_coverage(sources: Collection[str], now: datetime) -> dict[str, Coverage
     rows = {}
     names = CeleryQueue.objects.filter(source__in=sources).values("name")
     for row in CeleryQueue.objects.filter(name__in=names).order_by("pk"):
+        if row.length and row.measured_at:
+            row.covered_at = max(row.covered_at, row.measured_at)
         stored[row.source].append(row)
         rows[row.source, row.broker, row.name] = row
     consumers: dict[str, list[_Consumers]] = defaultdict(list)
@@ -171,9 +173,6 @@ def _cover(
         queue.row.covered_at = max(queue.row.covered_at, at)
         return queue
 
-    for row in stored:
-        if row.length and row.measured_at:
-            cover(row.broker, row.name, row.measured_at)
     for group in consumers:
         broker = coverage.identify_broker(group.brokers)
         queue = cover(broker, excerpt(group.queue, MAX_NAME_LENGTH), group.last_seen_at)
