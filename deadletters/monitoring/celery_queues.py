@@ -138,6 +138,8 @@ def _judge(queue: CoveredQueue, coverage: Coverage, now: datetime) -> QueueStatu
     row = queue.row
     problem = _find_problem(row, coverage, now)
     workers = _count_workers(queue)
+    fault: QueueState | None
+    since: datetime | None
     if not workers and (stuck_since := _get_stuck_since(queue, now)):
         fault, since = QueueState.NO_WORKER, stuck_since
     else:
