@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 from itertools import product
 from random import Random
 from typing import NamedTuple
+from uuid import uuid4
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -113,6 +114,8 @@ def test_each_stopped_entry_alerts_once_and_no_other_does(settings, seed, check_
         while events and events[-1].at <= now:
             arrived.append(events.pop())
         record(arrived)
+        # A run that fails here is recovered later, so it has a letter.
+        Schedule.objects.filter(is_send_failure=False).exclude(failed_at=None).update(failure_letter_id=uuid4())
         if now.astimezone(ZONE).hour in (16, 18):
             start_beat(items, str(ZONE))
         for finding in check_schedules(rule, now, is_pager=False):
