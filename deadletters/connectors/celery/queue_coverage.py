@@ -29,7 +29,11 @@ _IGNORED_PREFIXES = ("deadletters-parked-", "bcast.")
 
 # A worker without queues has a row too, because it shows that its source and its broker have a worker. The live
 # workers of other sources are included, because one service may send tasks to another.
+#
+# A fleet can have a private queue for each worker. So besides the `known` queues, only the `limit` most used ones of
+# each broker are returned, with the number of the others. A returned queue has all its rows, or it could lack a worker.
 _CONSUMERS_SQL = f"""
+WITH consumers AS (
 SELECT source, brokers, coalesce(queue, '') AS queue, is_live, sum(workers)::integer AS workers,
        max(first_seen_at) AS joined_at, max(last_seen_at) AS last_seen_at, bool_or(can_measure) AS can_measure
   FROM (SELECT source, brokers, destinations, {IS_LIVE_SQL} AS is_live, count(*) AS workers,
@@ -39,7 +43,21 @@ SELECT source, brokers, coalesce(queue, '') AS queue, is_live, sum(workers)::int
          WHERE (source = ANY (%(sources)s) AND last_seen_at > %(since)s) OR {IS_LIVE_SQL}
          GROUP BY 1, 2, 3, 4) alike
        LEFT JOIN unnest(CASE WHEN is_live THEN destinations ELSE destinations[:50] END) AS queue ON true
- GROUP BY 1, 2, 3, 4 ORDER BY is_live DESC, cardinality(brokers) DESC, brokers
+ GROUP BY 1, 2, 3, 4
+), ranked AS (
+SELECT *, row_number() OVER (
+          PARTITION BY source, brokers ORDER BY is_live DESC, is_direct, workers DESC, queue) AS rank
+  FROM (SELECT *, queue LIKE '%%.dq2' AS is_direct FROM consumers) c
+), marked AS (
+SELECT *, bool_or(rank <= %(limit)s OR length(queue) > {MAX_NAME_LENGTH} OR queue IN (SELECT unnest(%(known)s::text[])))
+          OVER (PARTITION BY source, queue) AS is_kept
+  FROM ranked
+), omitted AS (
+SELECT source, count(DISTINCT queue) AS count FROM marked WHERE NOT is_kept AND (is_live OR NOT is_direct) GROUP BY 1
+)
+SELECT source, brokers, queue, is_live, workers, joined_at, last_seen_at, can_measure,
+       coalesce(omitted.count, 0) AS omitted_count
+  FROM marked LEFT JOIN omitted USING (source) WHERE is_kept ORDER BY is_live DESC, cardinality(brokers) DESC, brokers
 """  # noqa: S608 - built from constants
 
 
@@ -54,6 +72,7 @@ class _Consumers(NamedTuple):
     joined_at: datetime
     last_seen_at: datetime
     can_measure: bool
+    omitted_count: int
 
 
 @dataclass
@@ -115,16 +134,23 @@ def load_coverage(sources: Collection[str], now: datetime) -> dict[str, Coverage
             row.covered_at = max(row.covered_at, row.measured_at)
         stored[row.source].append(row)
         rows[row.source, row.broker, row.name] = row
+    named: dict[str, set[str]] = defaultdict(set)
+    for source, name in find_routed(sources) | _find_scheduled(sources):
+        named[source].add(name)
+    known = {name for _source, _broker, name in rows}.union(*named.values())
     consumers: dict[str, list[_Consumers]] = defaultdict(list)
-    params = {"sources": list(sources), "since": now - MEMORY, "check": MEASURES_QUEUES}
+    params = {
+        "sources": list(sources),
+        "since": now - MEMORY,
+        "check": MEASURES_QUEUES,
+        "known": list(known),
+        "limit": MAX_QUEUES,
+    }
     live_by_queue: dict[str, list[_Consumers]] = defaultdict(list)
     for group in map(_Consumers._make, fetch_all(_CONSUMERS_SQL, params)):
         consumers[group.source].append(group)
         if group.is_live:
             live_by_queue[group.queue].append(group)
-    named: dict[str, set[str]] = defaultdict(set)
-    for source, name in find_routed(sources) | _find_scheduled(sources):
-        named[source].add(name)
     coverages = {source: _cover(source, stored[source], consumers[source], named[source], now) for source in sources}
     for coverage in coverages.values():
         for queue in coverage.queues:
@@ -190,7 +216,7 @@ def _cover(
 
     relevant = _select_relevant(source, queues.values(), coverage.live_brokers, now)
     coverage.queues = sorted(relevant, key=_rank)[:MAX_QUEUES]
-    coverage.omitted_count = len(relevant) - len(coverage.queues)
+    coverage.omitted_count = len(relevant) - len(coverage.queues) + (consumers[0].omitted_count if consumers else 0)
     return coverage
 
 

@@ -166,6 +166,13 @@ def _check_schedules(now: datetime, source: str | None) -> list[_Finding]:
             "%(count)s scheduled job could not be sent.", "%(count)s scheduled jobs could not be sent.", count
         )
         findings.append(_Finding("unsent", text % {"count": f"{count:,}"}))
+    if count := sum(status.is_failure_overdue and not status.is_send_overdue for status in statuses):
+        text = ngettext(
+            "%(count)s scheduled job has failed without a letter.",
+            "%(count)s scheduled jobs have failed without a letter.",
+            count,
+        )
+        findings.append(_Finding("unsent", text % {"count": f"{count:,}"}))
     return findings
 
 

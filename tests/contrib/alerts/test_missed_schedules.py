@@ -9,6 +9,7 @@ from deadletters.models import SourceWorker
 from queues.maintenance import beat_watch
 from queues.models import DueWork
 from tests.support.celery_queues import add_worker
+from tests.support.html import get_text
 from tests.support.queued import from_now
 from tests.support.schedules import (
     CAPTURE,
@@ -71,7 +72,7 @@ def test_failure_neither_resolves_nor_repeats_the_alert(timeline):
     assert len(list_alerts(timeline)) == 1
 
 
-def test_entry_that_always_fails_without_a_letter_is_reported_once(timeline, settings):
+def test_entry_that_always_fails_without_a_letter_is_reported_once(timeline, settings, admin_client):
     settings.DEADLETTERS = settings.DEADLETTERS | {"CONNECTORS": CAPTURE}
     add_worker("celery", "celery")
     SourceWorker.objects.update(checks=[CAPABILITY])
@@ -86,6 +87,7 @@ def test_entry_that_always_fails_without_a_letter_is_reported_once(timeline, set
     ((_, alert),) = list_alerts(timeline)
     assert "failed without a letter" in alert.body
     assert "KeyError" in alert.body
+    assert "without a letter" in get_text(admin_client.get("/"), "#not-running")
 
 
 @pytest.mark.parametrize("end", [lambda rows: rows.update(enabled=False), lambda rows: rows.delete()])

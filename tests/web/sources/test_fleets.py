@@ -7,7 +7,7 @@ import pytest
 from django.core.exceptions import ValidationError
 from django.db import connection
 
-from deadletters.connectors.celery import heartbeats, task_queues
+from deadletters.connectors.celery import heartbeats, queue_coverage, task_queues
 from deadletters.connectors.destinations import check_choice, list_known_queues
 from deadletters.models import Generation, SourceWorker
 from deadletters.models.sources import MAX_VARIANTS
@@ -53,6 +53,8 @@ def count_loaded(read):
 def test_no_reader_loads_a_row_for_each_worker_or_compares_each_pair(monkeypatch):
     size = 100
     monkeypatch.setattr(task_queues, "MAX_WORKERS", MAX_LISTED)
+    monkeypatch.setattr(task_queues, "MAX_VARIANTS", 3)
+    monkeypatch.setattr(queue_coverage, "MAX_QUEUES", 3)
     monkeypatch.setattr(builds, "MAX_SOURCE_BUILDS", MAX_LISTED)
     readers = prepare_readers(create_user("lea", "Leads"))
     create_fleet(size, variants=size, routes=5)
