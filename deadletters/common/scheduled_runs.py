@@ -1,4 +1,4 @@
-"""Say which beat entry a Celery task or a queued message belongs to, and what has happened to it.
+"""Name the beat entry of a Celery task or a queued message, and describe the steps of its run.
 
 A *run* is one send of an entry, with all its retries and recoveries. A task names its run in the header `RUN_HEADER`.
 A queued message lists its runs in its metadata, and an imported letter in its origin, both under `RUNS_KEY`.
