@@ -198,6 +198,20 @@ def create_connection(
     return connection
 
 
+def create_brief_connection(app: Celery, timeout: float, *, for_read: bool = False) -> Connection:
+    """Return an unopened connection for short requests, whose `timeout` also applies on SQS.
+
+    By default, boto3 waits for a minute, several times. The shorter limit rules out SQS's long polls.
+    """
+    connection = create_connection(app, timeout, for_read=for_read)
+    if connection.transport.driver_type == "sqs":
+        options = connection.transport_options or {}
+        timeouts = dict.fromkeys(["connect_timeout", "read_timeout"], timeout)
+        config = {**(options.get("client-config") or {}), **timeouts, "retries": {"max_attempts": 1}}
+        connection.transport_options = {**options, "client-config": config, "wait_time_seconds": 1}
+    return connection
+
+
 class _VerifiedConnection(Connection):
     """A connection that verifies the certificate and the name of each failover host, if it uses TLS.
 

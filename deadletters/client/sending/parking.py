@@ -39,7 +39,7 @@ from deadletters.client.storage.spool import BATCH_SIZE, RECORD_ID, Record, Spoo
 from deadletters.common.disks import is_temporary
 from deadletters.common.exceptions import MessageTooLarge
 from deadletters.common.heartbeats import TEMPORARY_SPOOL
-from deadletters.common.publisher import Publisher, create_connection, open_channel
+from deadletters.common.publisher import Publisher, create_brief_connection, open_channel
 
 if TYPE_CHECKING:
     from deadletters.client.sending.reporter import Dashboard
@@ -313,7 +313,9 @@ class Parking:
         return int(result.message_count)
 
     def connect(self) -> closing[Publisher]:
-        return closing(Publisher(partial(create_connection, self.app, BROKER_TIMEOUT_SECONDS), BROKER_TIMEOUT_SECONDS))
+        return closing(
+            Publisher(partial(create_brief_connection, self.app, BROKER_TIMEOUT_SECONDS), BROKER_TIMEOUT_SECONDS)
+        )
 
     def note_error(self, error: Exception) -> None:
         """Log and remember the class of a broker's error. Its text may quote the message."""

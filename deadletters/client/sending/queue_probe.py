@@ -13,9 +13,8 @@ from typing import Any, Literal, TypedDict
 
 from amqp.exceptions import NotFound
 from celery import Celery
-from kombu.connection import Connection
 
-from deadletters.common.publisher import create_connection, disconnect, open_channel
+from deadletters.common.publisher import create_brief_connection, disconnect, open_channel
 
 BROKER_TIMEOUT_SECONDS = 5
 PROBE_SECONDS = 20
@@ -75,13 +74,13 @@ def _measure_all(app: Celery, queues: Mapping[str, bool], samples: dict[str, Sam
     """Replace the entries of `samples` one by one. `queues` says whether each queue has a consumer."""
     # The entries that remain say "unreachable". The worker logs the problems of its own connection.
     with suppress(Exception):  # Each of kombu's transports has its own errors.
-        connection = create_connection(app, BROKER_TIMEOUT_SECONDS, for_read=True)
+        connection = create_brief_connection(app, BROKER_TIMEOUT_SECONDS, for_read=True)
         driver = connection.transport.driver_type
         if driver not in ("amqp", "redis", "sqs"):
             samples.update({name: {"problem": "unsupported"} for name in queues})
             return
         try:
-            channel = _open_channel(connection)
+            channel = open_channel(connection)
             for name, is_consumed in queues.items():
                 if time.monotonic() < deadline:
                     samples[name] = _measure(channel, driver, name, is_consumed=is_consumed)
@@ -90,15 +89,6 @@ def _measure_all(app: Celery, queues: Mapping[str, bool], samples: dict[str, Sam
                 samples.update({name: {"problem": "refused"} for name in queues})
         finally:
             disconnect(connection)
-
-
-def _open_channel(connection: Connection) -> Any:
-    if connection.transport.driver_type == "sqs":  # By default, boto3 waits for a minute, several times.
-        options = connection.transport_options or {}
-        timeouts = dict.fromkeys(["connect_timeout", "read_timeout"], BROKER_TIMEOUT_SECONDS)
-        config = {**(options.get("client-config") or {}), **timeouts, "retries": {"max_attempts": 1}}
-        connection.transport_options = {**options, "client-config": config}
-    return open_channel(connection)
 
 
 def _measure(channel: Any, driver: str, name: str, *, is_consumed: bool) -> Sample:

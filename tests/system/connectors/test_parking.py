@@ -699,7 +699,7 @@ def test_sqs_gets_only_the_new_queue_and_failures_are_parked_again_once_it_is_em
 @pytest.mark.parametrize("warns", [True, False])
 def test_worker_on_kafka_parks_nothing_and_warns_about_its_spool(start, monkeypatch, warns):
     create_connection = Mock(side_effect=OSError)
-    monkeypatch.setattr(parking, "create_connection", create_connection)
+    monkeypatch.setattr(parking, "create_brief_connection", create_connection)
     with create_app("confluentkafka://127.0.0.1:1") as app:
         worker = start(app=app, warn_if_temporary=warns)
         task_id = worker.add()

@@ -166,6 +166,19 @@ def test_probe_of_a_hanging_broker_times_out(scheme, silent_port, monkeypatch):
         assert measure(app, "celery", consumed=["celery"]) == {"celery": UNREACHABLE}
 
 
+@pytest.mark.slow
+@pytest.mark.timeout(50)  # By default, boto3 waits for 60 seconds, and then tries again.
+@pytest.mark.django_db(transaction=True)
+def test_parking_does_not_keep_the_reporter_waiting_for_a_hanging_sqs(start, silent_port, monkeypatch):
+    monkeypatch.setattr("deadletters.client.sending.parking.BROKER_TIMEOUT_SECONDS", 0.05)
+    with create_app(f"sqs://test:test@127.0.0.1:{silent_port}", region="eu-west-1", is_secure=False) as app:
+        parking = start(app=app).reporter.parking
+
+        parking.take_back(AMPLE_SECONDS)
+
+    assert parking.broker_error == "ReadTimeoutError"
+
+
 @pytest.mark.django_db(transaction=True)
 def test_hanging_broker_stops_no_heartbeat_and_holds_one_thread(start, silent_port, monkeypatch):
     monkeypatch.setattr(queue_probe, "BROKER_TIMEOUT_SECONDS", AMPLE_SECONDS)
