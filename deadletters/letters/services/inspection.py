@@ -16,7 +16,7 @@ from deadletters.audit import log
 from deadletters.audit.log import Actor
 from deadletters.letters.services.note_holds import AUDIT_ACTION, find_note_holds
 from deadletters.lifecycle.policy_updates import cancel_unwanted_recoveries
-from deadletters.lifecycle.rules import HELD, OPEN, RECOVERING, Event
+from deadletters.lifecycle.rules import GIVEN_UP, HELD, OPEN, RECOVERING, Event
 from deadletters.lifecycle.transitions import Cancellation, apply_event, cancel_recoveries
 from deadletters.models import DeadLetter, Disposition, HoldReason, RecoveryItem, RunKind
 from deadletters.models.letters import PERIODIC_SQL, DeadLetterQuerySet
@@ -117,6 +117,9 @@ def hold_for_note(letter_ids: Sequence[UUID]) -> NoteHold:
     noted_ids |= {letter_id: letter_id for letter_id in letter_ids}
     letter_ids = sorted(noted_ids)
     letters = _lock_unless_given_up(letter_ids)
+    # A given-up letter stays closed, but reopening it restores this hold.
+    given_up = DeadLetter.objects.filter(pk__in=letter_ids, recovery_status=GIVEN_UP, hold_reason=None)
+    given_up.update(hold_reason=HoldReason.INSPECT)
     cancellation = _cancel_automatic_recoveries(letters)
     reasons_before = dict(letters.values_list("pk", "hold_reason"))
     held_ids = _hold(letters)  # Even those that an operator holds, so that the note's hold outlasts theirs.

@@ -17,7 +17,7 @@ from deadletters.models import (
     OperatorAction,
     RecoveryRun,
 )
-from deadletters.notes.services import add_note
+from deadletters.notes.services import add_note, add_note_and_hold
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
@@ -159,3 +159,16 @@ def test_refused_start_holds_nothing(shop, operator):
         services.start(user=operator, run_id=run_id, plan=SKIP)
 
     assert refreshed(letter).recovery_status == OPEN
+
+
+@pytest.mark.parametrize(("add", "calls"), [(add_note_and_hold, 0), (add_note, 1)], ids=["note", "note only"])
+def test_note_on_a_given_up_letter_holds_it_when_it_is_reopened(shop, lead, add, calls):
+    (letter,) = shop.fail(ConnectionRefusedError())
+    change_letter(dead_letter_id=letter.pk, user=lead, action="give_up", reason="Too old")
+
+    add(dead_letter_id=letter.pk, user=lead, text="Refunded by hand")
+    assert refreshed(letter).recovery_status == GIVEN_UP
+    change_letter(dead_letter_id=letter.pk, user=lead, action="reopen")
+    deploy_and_wait(shop)
+
+    assert shop.calls == calls
