@@ -27,8 +27,8 @@ class Schedule(models.Model):
         source: The source of the job's letters. Empty until a capturing worker has registered the task.
         queue: The Celery queue to which beat sends the task. Empty for the task's route, and None if it is unknown.
         is_reported: Beat has reported the entry. Otherwise it is a row of django-celery-beat.
-        is_placeholder: A run has named an entry that is not stored yet. The row keeps the run's facts for a few
-            minutes, in case the entry is new. It is not an entry, and is never listed.
+        is_placeholder: A run has named an entry that is not stored yet, or a report has left the entry out. The row
+            keeps its facts for a few minutes, in case a beat reports it. It is not an entry, and is never listed.
         reported_at: When beat last reported the entry. A running beat repeats its report every few minutes.
         digest: A keyed digest of a reported entry's call, or "". See `monitoring.schedules.calls`.
         has_current_beat: Beat's version names the entry in its tasks.

@@ -33,6 +33,7 @@ class BeatRecorder:
         self.service = service
         self.events = EventBuffer()
         self.report_at = 0.0
+        self.report_times: entries.ReportTimes | None = None
         self.has_thread = threading.Lock()
 
     def start(self) -> None:
@@ -76,7 +77,12 @@ class BeatRecorder:
             try:
                 if time.monotonic() >= self.report_at:
                     disabled = set(self.list_disabled())
-                    entries.report(self.service.app, uses_rows=uses_rows(self.service.scheduler), disabled=disabled)
+                    self.report_times = entries.report(
+                        self.service.app,
+                        uses_rows=uses_rows(self.service.scheduler),
+                        disabled=disabled,
+                        earlier=self.report_times,
+                    )
                     self.report_at = time.monotonic() + REPORT_SECONDS
             finally:
                 self.events.flush(schedules.record)

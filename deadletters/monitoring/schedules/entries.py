@@ -46,6 +46,11 @@ MAX_ENTRIES = 2_000
 ABANDONED_AFTER = timedelta(days=7)
 """A beat's report deletes an entry of another app, such as a renamed app, that has been overdue for this long."""
 PLACEHOLDER_LIFETIME = timedelta(minutes=2)
+REMOVED_LIFETIME = timedelta(minutes=15)
+"""How long a removed entry stays as a placeholder. Another beat with the same app name may report it again."""
+DEPLOY_OVERLAP = timedelta(minutes=1)
+"""How long the previous beat may still run, and report its entries, after a deploy has started the next."""
+MAX_COUNTDOWN = timedelta(days=366)
 BEAT_MARKER = "schedules reported"
 """The name of a `DueWork` row that is not a job. It exists once a beat that names its entries has started."""
 
@@ -65,6 +70,16 @@ class Entry:
     timing: Timing
     row_id: int | None = None
     last_sent_at: datetime | None = None
+
+
+class ReportTimes(NamedTuple):
+    """When one beat has made its first and its latest report."""
+
+    first: datetime
+    latest: datetime
+
+    def is_from_another_beat(self, reported_at: datetime) -> bool:
+        return reported_at != self.latest and reported_at > self.first + DEPLOY_OVERLAP
 
 
 def has_entries() -> bool:
@@ -94,10 +109,13 @@ def is_own_task(task: str) -> bool:
 
 
 @transaction.atomic
-def report(app: Celery, *, uses_rows: bool = False, disabled: Collection[str] = ()) -> None:
+def report(
+    app: Celery, *, uses_rows: bool = False, disabled: Collection[str] = (), earlier: ReportTimes | None = None
+) -> ReportTimes:
     """Replace the app's reported entries with its `beat_schedule`, or with none if beat `uses_rows`.
 
-    `disabled` has the keys of the items that the scheduler has disabled in a store of its own.
+    `disabled` has the keys of the items that the scheduler has disabled in a store of its own. `earlier` is the result
+    of this beat's previous report, which tells its entries from those of a second beat whose app has the same name.
     """
     _lock()
     now = database_now()
@@ -106,17 +124,13 @@ def report(app: Celery, *, uses_rows: bool = False, disabled: Collection[str] = 
     app_name = get_app_name(app)
     own_names = {entry.name for entry in schedule.get_entries()}
     routes = list_routes(app)
-    reported = [
-        copy(each)
-        for each in stored.values()
-        # Only the entries that an earlier version has reported have no `reported_at`.
-        if each.reported_at and each.app != app_name and not _is_abandoned(each, each.reported_at, now)
-    ]
+    reported = {key: copy(each) for key, each in stored.items() if _is_of_another_beat(each, app_name, earlier, now)}
     for name, item in list(({} if uses_rows else app.conf.beat_schedule).items()):
         task = str(item["task"])
         if name in own_names or is_own_task(task):
             continue
         timing = Timing.from_schedule(maybe_schedule(item["schedule"], app=app))
+        timing = replace(timing, countdown=_get_countdown(item.get("options") or {}))
         each = _build(name, task, item.get("args"), item.get("kwargs"), timing, now)
         each.app, each.is_reported, each.reported_at = app_name, True, now
         each.is_enabled = bool(item.get("enabled", True)) and name not in disabled  # RedBeat has this key.
@@ -124,8 +138,16 @@ def report(app: Celery, *, uses_rows: bool = False, disabled: Collection[str] = 
         each.queue = _get_queue(item.get("options") or {})
         if each.queue == "":
             each.queue = clean_name(routes.get(task, ""))
-        reported.append(_continue(each, stored))
-    _replace(reported, stored, now)
+        reported[each.app, each.name] = _continue(each, stored)
+    _replace([*reported.values()], stored, now)
+    return ReportTimes(earlier.first if earlier else now, now)
+
+
+def _is_of_another_beat(each: Schedule, app_name: str, earlier: ReportTimes | None, now: datetime) -> bool:
+    # Only the entries that an earlier version has reported have no `reported_at`.
+    if not (each.is_reported and each.reported_at) or _is_abandoned(each, each.reported_at, now):
+        return False
+    return each.app != app_name or (earlier is not None and earlier.is_from_another_beat(each.reported_at))
 
 
 def _is_abandoned(each: Schedule, reported_at: datetime, now: datetime) -> bool:
@@ -166,6 +188,11 @@ def _get_queue(options: Mapping[str, object]) -> str | None:
     return None if options.get("exchange") or options.get("routing_key") else ""
 
 
+def _get_countdown(options: Mapping[str, object]) -> float:
+    countdown = options.get("countdown")
+    return countdown if isinstance(countdown, int | float) and 0 < countdown <= MAX_COUNTDOWN.total_seconds() else 0
+
+
 def _differ(first: Schedule, second: Schedule, fields: Sequence[str]) -> bool:
     return any(getattr(first, field) != getattr(second, field) for field in fields)
 
@@ -200,13 +227,10 @@ def _replace(reported: Sequence[Schedule], stored: Mapping[tuple[str, str], Sche
     current = [*reported, *(entry.schedule for entry in _list_rows(reported, stored, now))]
     _watch(current, now)
     fields = [*_JOB, *_TIMES, *_DETAILS, *_WATCH, "counts_from"]
-    changed = [each for each in current if not each.pk or _differ(each, stored[each.app, each.name], fields)]
     keys = {(each.app, each.name) for each in current}
-    kept = {each.pk for each in current}
-    for key, each in stored.items():
-        if each.is_placeholder and key not in keys and each.counts_from > now - PLACEHOLDER_LIFETIME:
-            kept.add(each.pk)
-    gone = {each.pk for each in stored.values()} - kept
+    current += _list_placeholders([each for key, each in stored.items() if key not in keys], now)
+    changed = [each for each in current if not each.pk or _differ(each, stored[each.app, each.name], fields)]
+    gone = {each.pk for each in stored.values()} - {each.pk for each in current}
     if gone or changed:  # Lock in the order of `deadletters_record_runs`.
         ids = [*gone, *(each.pk for each in changed if each.pk)]
         list(Schedule.objects.filter(pk__in=ids).order_by("pk").select_for_update().values("pk"))
@@ -214,6 +238,16 @@ def _replace(reported: Sequence[Schedule], stored: Mapping[tuple[str, str], Sche
         Schedule.objects.bulk_create(
             changed, update_conflicts=True, unique_fields=["name", "app"], update_fields=fields
         )
+
+
+def _list_placeholders(unlisted: Sequence[Schedule], now: datetime) -> Iterator[Schedule]:
+    """Yield the stored rows that are not entries, but whose facts are kept for a while."""
+    for each in map(copy, unlisted):
+        if each.reported_at and each.reported_at > now - REMOVED_LIFETIME:
+            each.is_placeholder, each.is_reported = True, False
+            yield each
+        elif each.is_placeholder and not each.reported_at and each.counts_from > now - PLACEHOLDER_LIFETIME:
+            yield each
 
 
 def _watch(current: Sequence[Schedule], now: datetime) -> None:

@@ -27,6 +27,7 @@ class Timing:
         crontab: The five fields of a crontab, which follows the clock of `zone`.
         starts_at: Beat sends nothing before this ISO 8601 time. A one-off without another schedule is due at it.
         other: The name of a schedule whose times we cannot predict.
+        countdown: The seconds for which each run waits before it may start.
     """
 
     seconds: float | None = None
@@ -35,6 +36,7 @@ class Timing:
     starts_at: str = ""
     is_one_off: bool = False
     other: str = ""
+    countdown: float = 0
 
     @classmethod
     def from_schedule(cls, schedule: schedules.BaseSchedule) -> Self:
@@ -78,11 +80,12 @@ class Timing:
         return following_at if following_at and following_at > after else due_at
 
     def get_grace(self, due_at: datetime) -> timedelta:
-        return min(max(self._get_interval(due_at), MIN_GRACE), MAX_GRACE)
+        return min(max(self._get_interval(due_at), MIN_GRACE), MAX_GRACE) + timedelta(seconds=self.countdown)
 
     def get_postponement(self, due_at: datetime) -> timedelta:
         """Return the time that replaces the grace while a run is running or retrying."""
-        return min(max(self._get_interval(due_at), MIN_POSTPONEMENT), MAX_POSTPONEMENT)
+        postponement = min(max(self._get_interval(due_at), MIN_POSTPONEMENT), MAX_POSTPONEMENT)
+        return postponement + timedelta(seconds=self.countdown)
 
     def _get_interval(self, due_at: datetime) -> timedelta:
         following_at = self.get_due_time(due_at)

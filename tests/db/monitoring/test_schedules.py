@@ -1,6 +1,7 @@
 """A beat entry is missed if none of its own runs accounts for a due time."""
 
 import json
+import math
 from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
@@ -366,6 +367,25 @@ def test_entry_of_another_apps_silent_beat_is_missed_before_it_is_deleted():
         assert get_states() == states
 
 
+@pytest.mark.parametrize(("minutes", "state"), [(34, "due"), (37, "missed")])
+def test_countdown_extends_the_grace(minutes, state):
+    start_beat({"carts": sends(schedule=300) | {"options": {"countdown": 1_200}}})
+
+    advance(minutes=minutes)
+
+    assert get_status().state == state
+
+
+@pytest.mark.parametrize("countdown", ["soon", -600, math.inf, math.nan, 1e300], ids=str)
+def test_invalid_countdown_hides_no_missed_run(countdown):
+    start_beat({"carts": sends() | {"options": {"countdown": countdown}}})
+    assert get_status().state == "not_due"
+
+    advance(hours=3)
+
+    assert get_status().state == "missed"
+
+
 def test_entry_counts_from_a_restore(missed, operator):
     restores.hold_backup(user=operator)
 
@@ -555,3 +575,69 @@ def test_handlers_last_success_outlives_the_counts():
 
     assert list(TaskCount.objects.values_list("task", "last_success_at")) == [(CARTS, latest)]
     assert read_latest([("wh_inbox", CARTS)])["wh_inbox", CARTS].success_at == latest
+
+
+class Beat:
+    """A beat of the app "shop", which reports its entries when it starts, and again on request."""
+
+    def __init__(self, items):
+        self.app = Celery("shop", set_as_current=False)
+        self.app.conf.beat_schedule = items
+        self.times = entries.report(self.app)
+
+    def report(self):
+        self.times = entries.report(self.app, earlier=self.times)
+
+
+@pytest.fixture
+def later(monkeypatch):
+    """A function that moves the time of the following reports forward."""
+    offset = timedelta()
+
+    def move(**duration):
+        nonlocal offset
+        offset += timedelta(**duration)
+
+    monkeypatch.setattr(entries, "database_now", lambda: database_now() + offset)
+    return move
+
+
+def test_two_beats_of_one_app_name_keep_each_others_entries_and_facts(later):
+    first = Beat({"carts": sends()})
+    record_success("carts")
+    second = Beat({"mail": sends()})
+
+    for _ in range(3):
+        later(minutes=5)
+        first.report()
+        second.report()
+        assert get_states() == {"carts": "on_time", "mail": "not_due"}
+
+
+def test_entry_that_a_deploy_removes_is_gone_although_the_old_beat_reports_once_more(later):
+    old = Beat({"carts": sends(), "removed": sends()})
+    later(minutes=5)
+    new = Beat({"carts": sends()})
+    assert get_states().keys() == {"carts"}
+
+    later(seconds=20)
+    old.report()
+    later(minutes=5)
+    new.report()
+    assert get_states().keys() == {"carts"}
+
+    later(hours=1)
+    new.report()
+    assert Schedule.objects.get().name == "carts"
+
+
+def test_entry_that_a_running_beat_drops_is_gone(later):
+    beat = Beat({"carts": sends(), "removed": sends()})
+    later(minutes=5)
+    beat.report()
+
+    beat.app.conf.beat_schedule = {"carts": sends()}
+    later(minutes=5)
+    beat.report()
+
+    assert get_states().keys() == {"carts"}
