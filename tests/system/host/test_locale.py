@@ -8,6 +8,7 @@ from bs4 import BeautifulSoup
 from django.utils import timezone
 
 from deadletters.models import DeadLetter, FailureGroup, ItemState, RecoveryItem, RunState
+from deadletters.monitoring.schedules import entries
 from deadletters.periodic_work import roll_up_counts
 from tests.support.access_table import ACCESS_RULES
 from tests.support.factories import create_letter, create_run, create_user
@@ -75,6 +76,7 @@ def test_attributes_are_not_localized(client, settings, monkeypatch):
         for name, rule in ACCESS_RULES.items()
         if rule.kind in ("page", "fragment") and "get" in rule.methods
     ]
+    entries.update()  # Until an entry is stored, its next run moves with the database's clock.
     plain = set().union(*(read_attributes(client, url, **headers) for url, headers in pages))
 
     settings.USE_I18N, settings.LANGUAGE_CODE, settings.USE_THOUSAND_SEPARATOR = True, "de", True

@@ -93,7 +93,9 @@ def test_overview_counts_only_the_source(client, shared):
 
     values = {name: get_section_value(client, name, **BILLING) for name in SECTIONS}
 
-    assert (values["status"]["open"], values["status"]["held"], values["status"]["workers"]) == (1, 1, 0)
+    assert (values["status"]["open"], values["status"]["held"]) == (1, 1)
+    for source, lines in [("billing", ["The source billing has no worker."]), ("shipping", [])]:
+        assert [line.text for line in get_section(client, "groups", source=source).context["not_running"]] == lines
     assert [(row.group, row.share.open_letters) for row in values["groups"].needing_attention] == [(shared, 1)]
     assert values["activity"]["changes"]["letters"] == 2
     assert [row.run.sources for row in values["runs"].rows] == [["billing"]]
