@@ -40,7 +40,8 @@ from celery.exceptions import (
     TimeLimitExceeded,
     WorkerLostError,
 )
-from kombu.exceptions import EncodeError, OperationalError
+from kombu.exceptions import DecodeError, EncodeError, OperationalError
+from kombu.serialization import loads
 
 from deadletters.client.error_classes import list_error_classes
 from deadletters.client.hooks.caught import CaughtErrors, current_errors
@@ -174,7 +175,8 @@ class Attempt:
         outcome: How the attempt ended, or None until that is known.
         published: The messages with the task's own name that the attempt has published, as {task ID: `retries`}.
         retry_warnings: The letter warnings from this attempt and earlier ones, which are passed on to a retry.
-        hiding_reprs: The `argsrepr` and `kwargsrepr` headers, if the sender has set them to hide the task's arguments.
+        reprs: The task's `argsrepr` and `kwargsrepr` headers.
+        encoded_body: The message's body, content type and content encoding.
         earlier_error: The exception that was already being handled when the attempt began. The task did not raise it.
             For example, Celery can fork a pool process while it handles a connection error. `sys.exception()` then
             returns that error for the whole life of the process.
@@ -194,7 +196,8 @@ class Attempt:
     outcome: Outcome | None = None
     published: dict[str, Any] = field(default_factory=dict)
     retry_warnings: set[LetterWarning] = field(default_factory=set)
-    hiding_reprs: dict[str, Any] = field(default_factory=dict)
+    reprs: dict[str, Any] = field(default_factory=dict)
+    encoded_body: tuple[str | bytes, str, str] | None = None
     earlier_error: BaseException | None = None
     retry_at: datetime | None = None
 
@@ -212,6 +215,23 @@ class Attempt:
         finally:
             current_errors.reset(previous_errors)
             _current.reset(previous)
+
+    def find_hiding_reprs(self) -> dict[str, Any]:
+        """Return the `reprs` that the sender has set to hide the task's arguments.
+
+        The body is decoded again, because the task may have changed its arguments. If that fails, as with a serializer
+        that reads from a database, the arguments count as hidden.
+        """
+        if self.encoded_body is None:
+            return {}
+        body, content_type, encoding = self.encoded_body
+        try:
+            payload = loads(body, content_type, encoding, accept=[content_type])  # The worker has accepted this type.
+        except DecodeError:
+            return self.reprs
+        if isinstance(payload, dict):  # Celery's protocol 1.
+            return find_hiding_reprs(self.reprs, payload.get("args"), payload.get("kwargs"))
+        return find_hiding_reprs(self.reprs, payload[0], payload[1])
 
     @property
     def is_retried(self) -> bool:
@@ -459,19 +479,13 @@ def _has_reached_soft_limit(attempt: Attempt) -> bool:
 
 
 @log_hook_errors
-def _find_reprs(task: Task, task_id: str, args: Any, kwargs: Any, **_: Any) -> None:
-    """Remember the `argsrepr` and `kwargsrepr` headers if the sender has set them to hide the task's arguments."""
-    # Check this before the task starts, because the task can change its arguments.
-    if attempt := _get_attempt(task, task_id):
-        attempt.hiding_reprs = find_hiding_reprs(vars(task.request), args, kwargs)
-
-
-@log_hook_errors
 def _pass_on_reprs(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
     """Keep a task's arguments hidden in its retry, for which Celery writes new `argsrepr` and `kwargsrepr` headers."""
     attempt = _current.get()
-    if attempt and attempt.hiding_reprs and sender == attempt.task_name and headers.get("id") == attempt.task_id:
-        headers.update(attempt.hiding_reprs | find_hiding_reprs(headers, body[0], body[1]))  # The args and kwargs.
+    if attempt is None or sender != attempt.task_name or headers.get("id") != attempt.task_id:
+        return
+    if reprs := attempt.find_hiding_reprs():
+        headers.update(reprs | find_hiding_reprs(headers, body[0], body[1]))  # The args and kwargs.
 
 
 @log_hook_errors
@@ -637,7 +651,6 @@ def _was_raised_in(error: BaseException, *functions: Callable[..., Any]) -> bool
 
 # A pool process that is spawned instead of forked imports this module when it receives its first task.
 signals.task_prerun.connect(_prepare_task)
-signals.task_prerun.connect(_find_reprs)
 signals.task_postrun.connect(_record_outcome)
 signals.task_internal_error.connect(_record_internal_error)
 signals.before_task_publish.connect(_pass_on_token)

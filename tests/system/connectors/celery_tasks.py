@@ -87,6 +87,23 @@ def sign_in(task, name, *, answer):
     record(json.dumps([name, answer, task.request.argsrepr, task.request.kwargsrepr]))
 
 
+@shared_task(name="use_answers", bind=True)
+def use_answers(task, answers):
+    """Empty the argument, and retry with a copy of it."""
+    if not task.request.retries:
+        copy = [*answers]
+        answers.clear()
+        raise task.retry([copy], countdown=0)
+    record(task.request.argsrepr)
+
+
+@shared_task(name="crash_once", bind=True, retry_on_worker_lost=True, default_retry_delay=0)
+def crash_once(task, answers):
+    if not task.request.retries:
+        os._exit(1)
+    record(task.request.argsrepr)
+
+
 def wait_in_helper():
     threading.Event().wait()
 

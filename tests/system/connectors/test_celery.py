@@ -241,6 +241,36 @@ def test_hidden_arguments_stay_hidden_through_retries_and_recoveries(worker, lea
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("task", ["use_answers", "crash_once"])
+def test_retry_hides_only_what_the_sender_hid_after_changed_arguments_or_a_crash(worker, task):
+    worker.send(task, ["hidden answer"], argsrepr="([],)")
+    worker.send(task, ["open answer"])
+
+    eventually(lambda: len(worker.get_records()) == 2, "both retries have run")
+
+    records = worker.get_records()
+    assert "([],)" in records
+    assert any("open answer" in record for record in records)
+
+
+@pytest.mark.parametrize(
+    ("body", "expected"),
+    [
+        ('[["secret"], {"id": 7}, {}]', ["argsrepr"]),
+        ('{"args": ["secret"], "kwargs": {"id": 7}}', ["argsrepr"]),
+        ('[["***"], {"id": 7}, {}]', []),
+        ("no longer decodable", ["argsrepr", "kwargsrepr"]),
+    ],
+    ids=["protocol 2", "protocol 1", "nothing hidden", "unreadable"],
+)
+def test_hiding_headers_are_found_from_the_encoded_body(body, expected):
+    reprs = {"argsrepr": "('***',)", "kwargsrepr": "{'id': 7}"}
+    attempt = Attempt("sign_in", "id", None, reprs=reprs, encoded_body=(body, "application/json", "utf-8"))
+
+    assert list(attempt.find_hiding_reprs()) == expected
+
+
+@pytest.mark.slow
 def test_arguments_that_nobody_has_hidden_stay_visible_through_retries_and_recoveries(worker, lea, client):
     name = uuid4().hex
     task_id = worker.send("sign_in", name, kwargs={"answer": datetime.now(UTC)})
