@@ -8,8 +8,9 @@ the lease that a worker holds on its messages. So each purpose has connections o
 - Periodic jobs have two, or one if MAX_CONNECTIONS is low.
 - Handlers share the rest, in Django's connection pool. If the project configures its own pool, that size applies.
 
-The connections for short queries and periodic jobs are closed after each use, and never come from a pool. That is
-because Celery's main process needs them too, and the processes that it forks must not inherit a pool.
+The connections for short queries and periodic jobs never come from a pool. That is because Celery's main process needs
+them too, and the processes that it forks must not inherit a pool. They are closed after each use, unless a short query
+sets `keep_seconds`.
 """
 
 import os
@@ -22,6 +23,7 @@ from typing import Any
 
 from django.core.signals import setting_changed
 from django.db import DEFAULT_DB_ALIAS, OperationalError, connections
+from django.db.backends.base.base import BaseDatabaseWrapper
 from django.dispatch import receiver
 
 from queues.conf import conf
@@ -95,11 +97,14 @@ def count_usable_by_one_type(free: int, *, is_running: bool) -> int:
 
 
 @contextmanager
-def connect_for_short_queries(*, fallback_seconds: float = FALLBACK_SECONDS) -> Iterator[None]:
+def connect_for_short_queries(*, fallback_seconds: float = FALLBACK_SECONDS, keep_seconds: float = 0) -> Iterator[None]:
     """Run a block on the database connection that this process reserves for short queries, such as heartbeats.
 
     Another thread may be using that connection, and may be stuck waiting for a lock. That must not stop the heartbeats.
     So after waiting for `fallback_seconds`, the block borrows a free connection from the periodic jobs instead.
+
+    With `keep_seconds`, the connection stays open that long, for the short queries of any thread. A new session must
+    compile and plan each SQL function again, which can cost more than the queries themselves.
 
     Raises:
         NoFreeConnection: No connection became free within about MAX_WAIT_SECONDS.
@@ -107,9 +112,11 @@ def connect_for_short_queries(*, fallback_seconds: float = FALLBACK_SECONDS) -> 
     if _is_in_transaction():
         yield
         return
-    semaphore = _acquire_for_short_queries(fallback_seconds)
+    slots = _get_slots()
+    semaphore = _acquire_for_short_queries(slots, fallback_seconds)
     try:
-        with _use_new_connection():
+        is_borrowed = semaphore is slots.periodic_work
+        with _use_new_connection() if is_borrowed else slots.use_short_connection(keep_seconds):
             yield
     finally:
         semaphore.release()
@@ -162,6 +169,41 @@ class _Slots:
     def __init__(self) -> None:
         self.short_queries = threading.Semaphore(1)
         self.periodic_work = threading.Semaphore(count_periodic_connections())
+        self.kept: BaseDatabaseWrapper | None = None
+        """The idle connection for short queries. Only the holder of `short_queries` may touch it."""
+        self.kept_until = 0.0
+
+    @contextmanager
+    def use_short_connection(self, keep_seconds: float) -> Iterator[None]:
+        """Make the kept connection, or a new one, the thread's default. The caller must hold `short_queries`."""
+        previous = connections[DEFAULT_DB_ALIAS]
+        connection, self.kept = self.kept, None
+        if connection is None:
+            connection = use_unpooled_connection()
+            connection.inc_thread_sharing()
+        connections[DEFAULT_DB_ALIAS] = connection
+        try:
+            yield
+            if keep_seconds:
+                self.kept_until = time.monotonic() + keep_seconds
+                timer = threading.Timer(keep_seconds, self.close_kept, [self.kept_until])
+                timer.daemon = True
+                timer.start()
+            if time.monotonic() < self.kept_until and not connection.errors_occurred:
+                self.kept = connection
+        finally:
+            connections[DEFAULT_DB_ALIAS] = previous
+            if self.kept is None:
+                _close_and_wait(connection)
+
+    def close_kept(self, deadline: float) -> None:
+        """Close the kept connection, unless a later block has extended its `deadline`."""
+        with self.short_queries:
+            if self.kept_until != deadline:
+                return
+            connection, self.kept, self.kept_until = self.kept, None, 0.0
+            if connection is not None:
+                _close_and_wait(connection)
 
 
 _slots_by_process: dict[int, _Slots] = {}
@@ -189,9 +231,8 @@ def _is_in_transaction() -> bool:
     return connections[DEFAULT_DB_ALIAS].in_atomic_block
 
 
-def _acquire_for_short_queries(fallback_seconds: float) -> threading.Semaphore:
+def _acquire_for_short_queries(slots: _Slots, fallback_seconds: float) -> threading.Semaphore:
     """Wait for the right to open a connection, and return the semaphore that the caller must release afterwards."""
-    slots = _get_slots()
     deadline = time.monotonic() + MAX_WAIT_SECONDS
     while time.monotonic() < deadline:
         if slots.short_queries.acquire(timeout=fallback_seconds):

@@ -1,5 +1,9 @@
 """The connections that a worker process reserves for short queries and for periodic work."""
 
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
 import pytest
 from django.db import OperationalError, connection
 
@@ -32,6 +36,53 @@ def test_short_queries_fall_back_to_a_free_connection_but_not_beyond_the_limit(c
         assert fetch_value("SELECT 1") == 1
         with pytest.raises(NoFreeConnection), connect_for_short_queries(fallback_seconds=0.01):
             pass
+
+
+def get_session(**options):
+    with connect_for_short_queries(**options):
+        return fetch_value("SELECT pg_backend_pid()")
+
+
+def is_open(pid):
+    return fetch_value("SELECT count(*) FROM pg_stat_activity WHERE pid = %s", [pid]) == 1
+
+
+def test_kept_connection_serves_the_short_queries_of_every_thread():
+    pid = get_session(keep_seconds=60)
+
+    with ThreadPoolExecutor(1) as thread:
+        assert thread.submit(get_session).result() == pid
+    assert get_session(keep_seconds=0.01) == pid
+    eventually(lambda: not is_open(pid), "the idle connection is closed")
+    assert not is_open(get_session())
+
+
+def test_earlier_deadline_does_not_close_a_connection_that_is_kept_again(monkeypatch):
+    timers = []
+    monkeypatch.setattr(threading.Timer, "start", lambda timer: timers.append(timer))
+    pid = get_session(keep_seconds=60)
+    get_session(keep_seconds=60)
+
+    for timer, is_expected in zip(timers, [True, False], strict=True):
+        timer.function(*timer.args)
+        assert is_open(pid) == is_expected
+
+
+@pytest.mark.parametrize("is_caught_inside", [False, True])
+def test_broken_connection_is_not_kept(is_caught_inside):
+    caught_inside = [OperationalError] if is_caught_inside else []
+    with suppress(OperationalError), connect_for_short_queries(keep_seconds=60), suppress(*caught_inside):
+        execute("SELECT pg_terminate_backend(pg_backend_pid())")
+
+    assert get_session(keep_seconds=0.01)
+
+
+def test_borrowed_connection_is_not_kept(configure):
+    configure(MAX_CONNECTIONS=4)
+
+    with connect_for_short_queries():
+        pid = get_session(fallback_seconds=0.01, keep_seconds=60)
+        assert not is_open(pid)
 
 
 def test_lost_connection_can_be_used_again(configure):
