@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import NamedTuple, Self
 
 from django.db import connection, transaction
 from psycopg.errors import LockNotAvailable, QueryCanceled
@@ -11,6 +12,30 @@ _SWAP_SETTINGS = """
 SELECT current_setting('statement_timeout'), current_setting('lock_timeout'), current_setting('jit'),
        set_config('statement_timeout', %s, true), set_config('lock_timeout', %s, true), set_config('jit', %s, true)
 """
+
+
+class Limits(NamedTuple):
+    """The values of PostgreSQL's settings that limit a statement's time.
+
+    Attributes:
+        lock_timeout: Covers deferred constraint checks at COMMIT, which `statement_timeout` does not.
+        jit: Compiling can take seconds for a query that runs in milliseconds.
+    """
+
+    statement_timeout: str
+    lock_timeout: str
+    jit: str
+
+    @classmethod
+    def from_seconds(cls, seconds: float) -> Self:
+        limit = f"{max(round(seconds * 1000), 1)}ms"  # 0 would disable the limit
+        return cls(limit, limit, "off")
+
+    def apply(self) -> Limits:
+        """Set these values until the transaction ends, and return the previous values."""
+        with connection.cursor() as cursor:
+            cursor.execute(_SWAP_SETTINGS, [*self])
+            return Limits(*cursor.fetchone()[:3])
 
 
 @contextmanager
@@ -23,16 +48,12 @@ def statement_timeout(seconds: float) -> Iterator[None]:
     Raises:
         OperationalError: A statement timed out (see `is_timeout`). The block is rolled back.
     """
-    limit = f"{max(round(seconds * 1000), 1)}ms"  # 0 would disable the limit
     is_nested = connection.in_atomic_block
-    with transaction.atomic(), connection.cursor() as cursor:
-        # lock_timeout covers deferred constraint checks at COMMIT, which statement_timeout does not.
-        # JIT is off because compiling can take seconds for a query that runs in milliseconds.
-        cursor.execute(_SWAP_SETTINGS, [limit, limit, "off"])
-        old_statement_timeout, old_lock_timeout, old_jit, *_ = cursor.fetchone()
+    with transaction.atomic():
+        previous = Limits.from_seconds(seconds).apply()
         yield
         if is_nested and not transaction.get_rollback():
-            cursor.execute(_SWAP_SETTINGS, [old_statement_timeout, old_lock_timeout, old_jit])
+            previous.apply()
 
 
 def is_timeout(error: BaseException) -> bool:

@@ -17,6 +17,7 @@ from deadletters.connectors.remote.connector import RemoteConnector
 from deadletters.models import RemoteSource
 from queues.core.sources import BROKER, SHORT_NAMES
 from queues.masking.text import mask_text
+from queues.read_cache import read_once
 
 # The names of the built-in sources, such as the inbox, and other names that a connector must not take.
 _RESERVED_NAMES = {*SHORT_NAMES, *SHORT_NAMES.values(), BROKER, "other", "file"}
@@ -29,6 +30,7 @@ def get_connectors() -> Mapping[str, Connector]:
     return {name: _create_connector(name, config) for name, config in conf().connectors.items()}
 
 
+@read_once
 def load_all_connectors() -> Mapping[str, Connector]:
     """Return the configured connectors and those of the remote sources, by name. Makes one query."""
     names = RemoteSource.objects.order_by("name").values_list("name", flat=True)

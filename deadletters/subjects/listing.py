@@ -23,6 +23,7 @@ from deadletters.models import DeadLetter, Note, RecoveryStatus, SubjectCount, S
 from deadletters.subjects.queries import count_by_subject, list_queued_types
 from queues.db import Row, fetch_all, fetch_distinct
 from queues.masking.text import mask_subject, mask_text
+from queues.read_cache import read_once
 
 SCAN_LIMIT = 20_000
 """The number of subjects searched for an ID prefix, in the order of the list."""
@@ -185,6 +186,7 @@ def count_by_type(types: Sequence[str], status: str) -> dict[str, int]:
     return {row.name: row.total for row in fetch_all(sql, [STATUSES[status], MAX_COUNTED + 1, list(types)])}
 
 
+@read_once
 def _list_types() -> list[str]:
     return fetch_distinct("deadletters_subject_counts", f"left(type, {TYPE_PREFIX})", where="n > 0", limit=MAX_TYPES)
 

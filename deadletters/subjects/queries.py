@@ -22,6 +22,7 @@ from deadletters.models import UNRESOLVED, DeadLetter, DeadLetterSubject, Recove
 from queues.core.sources import SOURCES
 from queues.db import Row, fetch_all, fetch_value
 from queues.models.messages import MODELS
+from queues.read_cache import read_once
 
 MAX_NAMING_MESSAGES = 1_000
 """How many messages with a given subject ID are read from each queue to find the types of that subject."""
@@ -96,6 +97,7 @@ def as_stored(subject_id: str) -> str:
     return subject_id if len(subject_id) <= DEFAULT_LIMITS.subject else shorten_id(subject_id)
 
 
+@read_once
 def get_subject_key(subject_type: str, subject_id: str) -> UUID:
     """Return the hash under which a subject is indexed and counted."""
     return UUID(str(fetch_value("SELECT deadletters_subject_key(%s, %s)", [subject_type, as_stored(subject_id)])))

@@ -18,6 +18,7 @@ from deadletters.conf import conf
 from deadletters.contents.payloads.letters import get_view_version
 from deadletters.models import SubjectRule, SubjectSettings
 from queues.db import fetch_all
+from queues.read_cache import read_once
 
 VERSION = 2
 """Increase this when the scan starts to store different results, so that it visits every letter again."""
@@ -36,6 +37,7 @@ class RuleList(NamedTuple):
     version: str
 
 
+@read_once
 def load_rules() -> RuleList:
     """Return the rules from the setting and from the database, with their version."""
     ((version, rows),) = fetch_all(_LOAD, describe_settings())

@@ -27,6 +27,7 @@ from django.db.models.functions import Now
 from django.utils import timezone
 
 from queues.conf import DEFAULT_CELERY_QUEUES, conf
+from queues.read_cache import read_once
 
 TICK_TASK = "queues.tick"
 QUEUE_HEADER = "configured_queue"
@@ -101,6 +102,7 @@ class Timetable:
         return min(times, default=None)
 
 
+@read_once
 def get_timetable(entry: Entry) -> Timetable:
     """Return the schedules on which beat actually sends an entry's task.
 

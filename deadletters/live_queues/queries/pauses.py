@@ -14,6 +14,7 @@ from django.db.models import Case, Exists, OuterRef, Q, QuerySet, When
 
 from queues.core import destinations
 from queues.models import PauseKind, Source, SourcePause
+from queues.read_cache import read_once
 
 LANE_FIELDS = {Source.INBOX: "message_type", Source.OUTBOX: "destination", Source.PERSPECTIVE: "perspective_name"}
 """The field that holds each source's lane."""
@@ -26,6 +27,7 @@ LANE_KINDS = {
 """The kind of pause for a lane of each source. For perspectives, TYPE pauses one perspective."""
 MAX_LISTED = 50
 COUNT_CAP = 1_000
+_MAX_LOADED = len(Source) + MAX_LISTED + COUNT_CAP + 1
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -48,6 +50,13 @@ class PauseSummary:
 def get_active(now: datetime) -> QuerySet[SourcePause]:
     """Return the pauses that have not expired."""
     return SourcePause.objects.filter(Q(until=None) | Q(until__gt=now))
+
+
+@read_once
+def _list_newest(now: datetime) -> list[SourcePause]:
+    """Return up to `_MAX_LOADED` active pauses: those of whole sources, and then the newest others."""
+    sources_first = Case(When(kind=PauseKind.SOURCE, then=0), default=1)
+    return list(get_active(now).order_by(sources_first, "-id")[:_MAX_LOADED])
 
 
 def get_kind(source: str, name: str) -> PauseKind:
@@ -73,8 +82,10 @@ def get_for_lanes(source: str, lanes: Set[str], now: datetime) -> Mapping[str, S
     If both the whole source and the lane are paused, the pause of the source is returned. `lanes` may contain None, for
     outbox messages without a destination.
     """
-    active = get_active(now).filter(source=source, value__in=["", *lanes])
-    by_value = {pause.value: pause for pause in active}
+    active = _list_newest(now)
+    if len(active) == _MAX_LOADED:
+        active = list(get_active(now).filter(source=source, value__in=["", *lanes]))
+    by_value = {pause.value: pause for pause in sorted(active, key=lambda pause: pause.pk) if pause.source == source}
     by_lane = {}
     for lane in lanes:
         is_urgent = source == Source.OUTBOX and destinations.is_urgent(lane)
@@ -92,11 +103,9 @@ def exclude_paused(source: str, lanes: Set[str], now: datetime) -> Set[str]:
 
 def summarize(now: datetime) -> PauseSummary:
     """Return the active pauses for the queue overview, in one query."""
-    sources_first = Case(When(kind=PauseKind.SOURCE, then=0), default=1)
-    pauses = get_active(now).order_by(sources_first, "-id")[: len(Source) + MAX_LISTED + COUNT_CAP + 1]
     by_source: dict[str, list[SourcePause]] = {}
     by_lane: dict[tuple[str, str], list[SourcePause]] = {}
-    for pause in pauses:
+    for pause in _list_newest(now):
         if pause.kind == PauseKind.SOURCE:
             by_source.setdefault(pause.source, []).append(pause)
         else:

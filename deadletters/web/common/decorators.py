@@ -4,6 +4,7 @@ Most views need only `require_permission`. It applies `dashboard_page` and the C
 """
 
 from collections.abc import Callable
+from contextlib import nullcontext
 from functools import wraps
 from http import HTTPStatus
 from typing import Concatenate
@@ -22,6 +23,7 @@ from django_htmx.http import HttpResponseClientRedirect
 from django_htmx.middleware import HtmxDetails
 
 from deadletters.audit.log import attribute_to
+from deadletters.base.display.sections import share_savepoints
 from deadletters.base.exceptions import UnreadableBody
 from deadletters.base.permissions import VIEW
 from deadletters.base.requests import FORM_TYPES, check_body
@@ -38,6 +40,7 @@ from deadletters.web.common.http import (
 from deadletters.web.common.language import get_page_language, use_host_language
 from deadletters.web.common.routing import get_login_url
 from queues.logs import get_logger
+from queues.read_cache import cache_reads
 
 log = get_logger(__name__)
 
@@ -97,7 +100,9 @@ def require_permission[**P](*permissions: str) -> Callable[[View[P]], View[P]]:
                     is_permitted = any(has_permission(request.user, name) for name in permissions)
                     if not (is_permitted and request.user.has_perm(VIEW)):
                         raise PermissionDenied
-                    with attribute_to(request):  # Audit entries get the request's IP address.
+                    reads = cache_reads() if request.method in ("GET", "HEAD") else nullcontext()
+                    # `attribute_to` gives audit entries the request's IP address.
+                    with attribute_to(request), share_savepoints(), reads:
                         response = view(request, *args, **kwargs)
             except PermissionDenied as exc:
                 return errors.permission_denied(request, exc)

@@ -1,13 +1,14 @@
 """Statement timeouts and optional sections."""
 
-from contextlib import nullcontext
+from contextlib import contextmanager, nullcontext
 
 import pytest
 from django.contrib.auth.models import User
 from django.db import OperationalError, connection, transaction
+from django.test.utils import CaptureQueriesContext
 from structlog.testing import capture_logs
 
-from deadletters.base.display.sections import SectionError, load_section
+from deadletters.base.display.sections import SectionError, load_section, share_savepoints
 from deadletters.base.timeouts import is_timeout, statement_timeout
 from deadletters.models import Note
 from tests.support.locking import lock_table
@@ -79,6 +80,66 @@ def test_failed_section_is_logged_without_data(outer_block):
     assert section.error is SectionError.FAILED
     assert logs[0]["sqlstate"] == "22P02"
     assert "hunter2" not in str(logs)
+
+
+@contextmanager
+def page():
+    with statement_timeout(30), share_savepoints():
+        yield
+
+
+def get_timeout():
+    return fetch(SETTINGS)[0]
+
+
+def fail():
+    return load_section("broken", lambda: fetch("SELECT 1 / 0"))
+
+
+def test_consecutive_sections_share_three_statements():
+    with page(), CaptureQueriesContext(connection) as queries:
+        values = [load_section("users", User.objects.count).value for _ in range(10)]
+        fetch("SELECT 1")
+
+    assert values == [0] * 10
+    assert len(queries) == 10 + 3 + 1
+
+
+def test_each_section_and_the_page_keep_their_own_timeouts():
+    with page():
+        timeouts = [load_section("timeout", get_timeout, seconds=seconds).value for seconds in (1, 1, 2)]
+        timeouts.append(get_timeout())
+        fail()
+        timeouts.append(get_timeout())
+        fail()
+        timeouts.append(load_section("timeout", get_timeout, seconds=2).value)
+        with statement_timeout(5):
+            timeouts += [load_section("timeout", get_timeout, seconds=2).value, get_timeout()]
+        timeouts.append(get_timeout())
+
+    assert timeouts == ["1s", "1s", "2s", "30s", "30s", "2s", "2s", "5s", "30s"]
+
+
+def test_failed_section_undoes_no_write_of_the_page():
+    with page():
+        load_section("users", User.objects.count)
+        User.objects.create(username="between sections")
+        assert fail().error is SectionError.FAILED
+        with transaction.atomic():
+            User.objects.create(username="in a block")
+            load_section("users", User.objects.count)
+        assert load_section("slow", lambda: fetch(SLOW), seconds=0.05).error is SectionError.TIMEOUT
+
+    assert User.objects.count() == 2
+
+
+def test_failed_inner_section_does_not_fail_the_outer_one():
+    def load():
+        with transaction.atomic():
+            return fail().error, User.objects.count()
+
+    with page():
+        assert load_section("outer", load).value == (SectionError.FAILED, 0)
 
 
 def test_section_propagates_programming_errors():

@@ -9,6 +9,7 @@ from django.utils import timezone
 
 from deadletters.base.exceptions import AlreadyPaused, error_field
 from deadletters.live_queues import pauses, services
+from deadletters.live_queues.queries import pauses as pause_queries
 from deadletters.models import OperatorAction
 from queues import handles, send
 from queues.models import Destination, SourcePause, Stream
@@ -26,6 +27,20 @@ def woken(monkeypatch):
     sources = []
     monkeypatch.setattr(wakeups, "wake", sources.append)
     return sources
+
+
+@pytest.mark.parametrize("limit", [2, 100])
+def test_paused_lane_is_found_among_more_pauses_than_a_page_loads(other_operator, monkeypatch, limit):
+    monkeypatch.setattr(pause_queries, "_MAX_LOADED", limit)
+    for name in ("oldest", "middle", "newest"):
+        pauses.pause(
+            source="wh_inbox", kind="type", value=name, user=other_operator, reason="deploy", allow_unknown=True
+        )
+    pauses.pause(
+        source="wh_outbox", kind="destination", value="free", user=other_operator, reason="deploy", allow_unknown=True
+    )
+
+    assert set(pause_queries.get_for_lanes("wh_inbox", {"oldest", "free"}, timezone.now())) == {"oldest"}
 
 
 def last_action():

@@ -120,7 +120,7 @@ def test_user_without_the_dashboards_permission_sees_nothing(signed_in, customer
         assert not select(response, ".field-failures, .column-failures")
 
 
-def test_list_of_100_objects_gets_two_more_queries(clerk, signed_in):
+def test_list_of_100_objects_gets_few_more_statements(clerk, signed_in):
     for user in User.objects.bulk_create(User(username=f"user-{number}") for number in range(98)):
         create_letter(subjects=[("customer", str(user.pk))])
     outsider = signed_in(create_clerk("outsider"))
@@ -128,9 +128,9 @@ def test_list_of_100_objects_gets_two_more_queries(clerk, signed_in):
     def count_queries(client):
         with CaptureQueriesContext(connection) as queries:
             assert len(select(client.get(LIST_URL), "#result_list tbody tr")) == 100
-        return sum("SAVEPOINT" not in query["sql"] for query in queries)
+        return len(queries)
 
-    assert count_queries(clerk) - count_queries(outsider) == 2
+    assert count_queries(clerk) - count_queries(outsider) == 5  # One query, in a savepoint with a timeout.
 
 
 @pytest.mark.parametrize("table", ["deadletters_subject_counts", "wh_inbox"])

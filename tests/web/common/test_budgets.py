@@ -1,15 +1,18 @@
 """Query count and response size budgets."""
 
 import gzip
-import re
+from contextlib import contextmanager
 from urllib.parse import urlencode
 
 import pytest
-from django.db import connection
+from django.db import connection, transaction
 from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
+from structlog.testing import capture_logs
 
+from deadletters.base.display import sections
 from deadletters.models import DeadLetter, DeadLetterSubject, FailureGroup, GroupFingerprint
+from queues.db import execute
 from tests.support.access_table import ACCESS_RULES
 from tests.support.factories import create_user
 from tests.support.seeding import seed_letters
@@ -17,10 +20,10 @@ from tests.support.urls import get_url
 
 pytestmark = [pytest.mark.slow, pytest.mark.query_budget, pytest.mark.django_db]
 
-MAX_QUERIES = 37
+MAX_QUERIES = 51
 MAX_BYTES = 60_000
-QUERY_OVERRIDES = {"run_detail": 45, "run_preview": 45, "queue_overview": 60, "search": 45}
-"""Pages that include a recovery preview, or that read each of the three queues, the Celery queues and the schedules."""
+QUERY_OVERRIDES = {"overview": 40, "run_detail": 60, "run_preview": 60, "queue_overview": 69, "search": 60}
+"""The home page has a lower budget. The others include a recovery preview, or read each of the three queues."""
 PAGES = [name for name, rule in ACCESS_RULES.items() if rule.kind == "page" and "get" in rule.methods]
 
 
@@ -32,12 +35,11 @@ def seeded_client(signed_in):
 
 
 def measure(seeded_client, url: str) -> tuple[int, int]:
-    """Return a page's query count, excluding transaction control, and its gzipped size in bytes."""
+    """Return a page's number of statements, including savepoints and timeouts, and its gzipped size in bytes."""
     with CaptureQueriesContext(connection) as queries:
         response = seeded_client.get(url)
     assert response.status_code in (200, 302), url
-    data_queries = [query for query in queries if not re.search("SAVEPOINT|set_config", query["sql"])]
-    return len(data_queries), len(gzip.compress(response.content, 6))
+    return len(queries), len(gzip.compress(response.content, 6))
 
 
 def test_every_page_is_within_budget(seeded_client):
@@ -45,6 +47,25 @@ def test_every_page_is_within_budget(seeded_client):
 
     assert {name: cost for name, cost in costs.items() if cost[0] > QUERY_OVERRIDES.get(name, MAX_QUERIES)} == {}
     assert {name: cost for name, cost in costs.items() if cost[1] > MAX_BYTES} == {}
+
+
+def test_no_section_writes(seeded_client, monkeypatch):
+    isolate, loaded = sections._SharedSavepoint.isolate, []
+
+    @contextmanager
+    def isolate_read_only(shared, seconds):
+        with isolate(shared, seconds), transaction.atomic():
+            execute("SET TRANSACTION READ ONLY")
+            yield
+        loaded.append(seconds)
+
+    monkeypatch.setattr(sections._SharedSavepoint, "isolate", isolate_read_only)
+    with capture_logs() as logs:
+        for name in PAGES:
+            measure(seeded_client, get_url(name))
+
+    assert len(loaded) > len(PAGES)
+    assert [entry["section"] for entry in logs if entry["event"] == "section_failed"] == []
 
 
 def test_detail_pages_are_within_budget_for_varied_errors(seeded_client):
