@@ -24,6 +24,8 @@ from dataclasses import dataclass
 from datetime import timedelta
 from enum import Enum, auto
 from functools import partial
+from itertools import chain
+from typing import Any, NamedTuple
 
 from django.db import Error, connection, connections
 from django.db.models import Case, QuerySet, Value, When
@@ -119,6 +121,16 @@ def start_runs(
     return runs
 
 
+def start_runs_in_background(states: Sequence[PeriodicJobState]) -> None:
+    """Call `start_runs` without waiting for it. `get_unfinished` includes the jobs that have yet to start."""
+    if connection.in_atomic_block or not states:
+        start_runs(states)
+        return
+    starter = start_thread(partial(start_runs, states))
+    _starters[starter] = states
+    starter.add_done_callback(_starters.pop)
+
+
 def wait_for_takeover() -> None:
     """Wait for the leases of crashed processes to expire, so that the caller can run their periodic jobs.
 
@@ -161,14 +173,32 @@ def start_thread(function: Callable[[], object]) -> Future[None]:
     return future
 
 
-_running: dict[str, tuple[Future[RunResult], float]] = {}
-"""The unfinished runs of this process by job name, each with the `time.monotonic()` value at its start."""
+class _Running(NamedTuple):
+    run: Future[RunResult]
+    started_at: float
+    """A `time.monotonic()` value."""
+    state: PeriodicJobState
+
+
+_running: dict[str, _Running] = {}
+"""The unfinished runs of this process by job name."""
+_starters: dict[Future[None], Sequence[PeriodicJobState]] = {}
+"""The unfinished calls of `start_runs_in_background`, each with its jobs."""
 os.register_at_fork(after_in_child=_running.clear)
+os.register_at_fork(after_in_child=_starters.clear)
 
 
-def get_unfinished(max_age_seconds: float) -> list[Future[RunResult]]:
-    """Return the runs of this process that have started within `max_age_seconds` and have not ended."""
-    return [run for run, start in list(_running.values()) if time.monotonic() - start < max_age_seconds]
+def get_unfinished(max_age_seconds: float) -> list[Future[Any]]:
+    """Return futures for the unfinished runs of this process, except those older than `max_age_seconds`."""
+    starters = list(_starters)  # Read these first, because a starter can hand over to a run at any moment.
+    runs = [each.run for each in list(_running.values()) if time.monotonic() - each.started_at < max_age_seconds]
+    return [*starters, *runs]
+
+
+def may_crash_process() -> bool:
+    """Return True if this process is running or starting a job that must not run beside handlers."""
+    states = [*chain.from_iterable(list(_starters.values())), *(each.state for each in list(_running.values()))]
+    return any(state.may_crash_process for state in states)
 
 
 def _run_within_connection_limit(waiting: deque[PeriodicJobState], runs: Runs) -> None:
@@ -221,7 +251,7 @@ def _run_each(waiting: deque[PeriodicJobState], runs: Runs, *, lease: timedelta 
     for state in _take_each(waiting):
         name = state.job.name
         result = RunResult(Outcome.ALREADY_STARTED)
-        entry = (runs[name], time.monotonic())
+        entry = _Running(runs[name], time.monotonic(), state)
         # `setdefault` atomically registers the run, unless this process is already running the job. Without this check,
         # a job that hangs would be started again after its lease had expired, and take one thread after another.
         is_registered = _running.setdefault(name, entry) is entry

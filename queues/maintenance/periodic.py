@@ -102,6 +102,10 @@ class PeriodicJobState:
         return self.row.interruptions
 
     @property
+    def may_crash_process(self) -> bool:
+        return self.interruptions >= MAX_INTERRUPTIONS
+
+    @property
     def due_at(self) -> datetime | None:
         """When the job runs next, or None if it is disabled or its schedule has no further time."""
         if not self.is_enabled:
@@ -189,7 +193,7 @@ def find_due(
         states = get_states(jobs)
     states = [state for state in states if state.is_enabled and not state.is_running]
     if beside_handlers:
-        states = [state for state in states if state.interruptions < MAX_INTERRUPTIONS]
+        states = [state for state in states if not state.may_crash_process]
     if everything:  # Treat every job as needed, because an earlier job in the list can create work for a later one.
         return [replace(state, is_needed=True) for state in states]
     due = [state for state in states if state.due_at and state.due_at <= state.now]

@@ -2,16 +2,17 @@
 
 Normally each tick causes a poll. But a tick waits in the broker while slow tasks occupy all of a worker's processes. So
 a process also polls while it drains messages (`drain_and_poll`) and while it waits for periodic jobs to finish
-(`_wait_for_periodic_jobs`).
+(`_wait_for_periodic_jobs`). Wake-ups wait in the same way, so the process also drains during that wait.
 """
 
 import threading
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import wait
 from contextlib import contextmanager
 from functools import partial
 
+from billiard.compat import mem_rss
 from celery import Task
 from django.db import OperationalError
 
@@ -25,6 +26,9 @@ from queues.workers.connections import connect_for_short_queries
 from queues.workers.targets import get_source, list_celery_queues, list_targets
 
 log = get_logger(__name__)
+
+CHECK_SECONDS = 0.2
+"""How often a process that is waiting for periodic jobs looks for due messages."""
 
 
 def get_celery_queues(task: Task) -> set[str]:
@@ -62,6 +66,15 @@ def has_task_looked_since(monotonic_time: float) -> bool:
 
 @shutdown.defer_sigterm()
 def drain_and_poll(target: str, celery_queues: Collection[str]) -> None:
+    """Drain `target`, and then wait for the periodic jobs that have started meanwhile."""
+    _drain(target, celery_queues)
+    receives_ticks = schedule.get_tick().queue in celery_queues
+    if not receives_ticks and _is_poll_due():
+        _poll(celery_queues)  # Do not rely on another worker to receive the ticks and poll.
+    _wait_for_periodic_jobs(celery_queues, may_drain=True)
+
+
+def _drain(target: str, celery_queues: Collection[str], *, until: Callable[[], bool] = lambda: False) -> None:
     """Run the due messages of `target` for up to DRAIN_SECONDS, and request another drain if messages remain.
 
     While slow handlers occupy all of this worker's processes, the worker cannot start other `drain` or `tick` tasks.
@@ -82,7 +95,7 @@ def drain_and_poll(target: str, celery_queues: Collection[str]) -> None:
             *dict.fromkeys(map(get_source, targets)),
             targets=targets,
             seconds=conf().drain_seconds,
-            should_stop=shutdown.is_requested,
+            should_stop=lambda: shutdown.is_requested() or until(),
             on_backlog=due_messages.wake,  # Asks for another drain if more is due than this process can start.
             max_memory_kb=shared_state.current.max_memory_kb,
         )
@@ -93,10 +106,6 @@ def drain_and_poll(target: str, celery_queues: Collection[str]) -> None:
         get_threads().call_on_drain_loop(partial(due_messages.wake, target))
 
     wait([polling_thread], timeout=conf().drain_seconds)
-    receives_ticks = schedule.get_tick().queue in celery_queues
-    if not receives_ticks and _is_poll_due():
-        _poll(celery_queues)  # Do not rely on another worker to receive the ticks and poll.
-    _wait_for_periodic_jobs(celery_queues)
 
 
 def _is_poll_due() -> bool:
@@ -106,20 +115,23 @@ def _is_poll_due() -> bool:
 def _poll_and_run(task: Task, first: periodic.PeriodicJob | None = None) -> None:
     """Poll, wait for the periodic jobs, and then drain if messages are still due that this worker can run.
 
-    The poll's wake-ups are not enough, because the broker may give them to a worker that lacks the handler. The drain
-    comes last, so that a periodic job that keeps crashing does not run beside handlers.
+    The poll's wake-ups are not enough, because the broker may give them to a worker that lacks the handler.
     """
     shared_state.current.looked_at.value = time.monotonic()
     celery_queues = get_celery_queues(task)
     due_targets = _poll(celery_queues, first=first).intersection(list_targets(celery_queues))
-    _wait_for_periodic_jobs(celery_queues)
+    _wait_for_periodic_jobs(celery_queues, may_drain=not _is_outside_worker(task))
     if _is_outside_worker(task) or shutdown.is_requested():
         return
+    if target := _find_runnable_target(due_targets):
+        drain_and_poll(target, celery_queues)
+
+
+def _find_runnable_target(targets: Collection[str], *, keep_seconds: float = 0) -> str | None:
     runnable: list[str] = []
-    with log_failure(), connect_for_short_queries():
-        runnable = due_messages.find_runnable_targets(due_targets)
-    if runnable:
-        drain_and_poll(runnable[0], celery_queues)
+    with log_failure(), connect_for_short_queries(keep_seconds=keep_seconds):
+        runnable = due_messages.find_runnable_targets(targets)
+    return runnable[0] if runnable else None
 
 
 def _poll(
@@ -134,7 +146,7 @@ def _poll(
             due_jobs = periodic.find_due(celery_queues, beside_handlers=bool(draining))
         preferred = [state for state in due_jobs if state.job is first]
         others = [state for state in due_jobs if state.job is not first]
-        job_runner.start_runs([*preferred, *others])
+        job_runner.start_runs_in_background([*preferred, *others])
     redundant_wakeups.since_poll.restart()
     return due_targets
 
@@ -148,17 +160,32 @@ def log_failure() -> Iterator[None]:
         log.warning("poll_failed", error=str(error), exc_info=not isinstance(error, OperationalError))
 
 
-def _wait_for_periodic_jobs(celery_queues: Collection[str]) -> None:
-    """Wait for the periodic jobs that this process is running, and keep polling meanwhile.
+def _wait_for_periodic_jobs(celery_queues: Collection[str], *, may_drain: bool) -> None:
+    """Wait for the periodic jobs that this process is running, and keep polling and draining meanwhile.
 
     The process may exit once its Celery task returns, which would interrupt the jobs. The wait is limited to
     `job_runner.get_patience()` seconds, and a job that takes longer continues in the background.
     """
     seconds = job_runner.get_patience()
     deadline = time.monotonic() + seconds
-    while (runs := job_runner.get_unfinished(seconds)) and time.monotonic() < deadline:
-        still_running = wait(runs, timeout=1).not_done
-        if not still_running:
-            return
-        if _is_poll_due() and not shutdown.is_requested():
+
+    def has_ended() -> bool:
+        return not job_runner.get_unfinished(seconds) or time.monotonic() >= deadline
+
+    while not has_ended():
+        still_running = wait(job_runner.get_unfinished(seconds), timeout=CHECK_SECONDS).not_done
+        if not still_running or shutdown.is_requested():
+            continue
+        if _is_poll_due():
             _poll(celery_queues)
+        if may_drain and _can_run_handlers():
+            targets = list_targets(celery_queues)
+            if target := _find_runnable_target(targets, keep_seconds=5 * CHECK_SECONDS):
+                with shutdown.defer_sigterm():
+                    _drain(target, celery_queues, until=has_ended)
+
+
+def _can_run_handlers() -> bool:
+    """Return False if a crash would be blamed on their messages, or if Celery is waiting to replace this process."""
+    max_memory_kb = shared_state.current.max_memory_kb
+    return not job_runner.may_crash_process() and not (max_memory_kb and mem_rss() > max_memory_kb)
