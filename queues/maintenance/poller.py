@@ -7,7 +7,7 @@ a process also polls while it drains messages (`drain_and_poll`) and while it wa
 
 import threading
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Collection, Iterator
 from concurrent.futures import wait
 from contextlib import contextmanager
 from functools import partial
@@ -29,6 +29,8 @@ log = get_logger(__name__)
 
 CHECK_SECONDS = 0.2
 """How often a process that is waiting for periodic jobs looks for due messages."""
+BRIEF_DRAIN_SECONDS = 0.8
+"""The length of a drain during that wait. It is short, so that the task ends soon after its jobs."""
 
 
 def get_celery_queues(task: Task) -> set[str]:
@@ -67,15 +69,15 @@ def has_task_looked_since(monotonic_time: float) -> bool:
 @shutdown.defer_sigterm()
 def drain_and_poll(target: str, celery_queues: Collection[str]) -> None:
     """Drain `target`, and then wait for the periodic jobs that have started meanwhile."""
-    _drain(target, celery_queues)
+    _drain(target, celery_queues, seconds=conf().drain_seconds)
     receives_ticks = schedule.get_tick().queue in celery_queues
     if not receives_ticks and _is_poll_due():
         _poll(celery_queues)  # Do not rely on another worker to receive the ticks and poll.
     _wait_for_periodic_jobs(celery_queues, may_drain=True)
 
 
-def _drain(target: str, celery_queues: Collection[str], *, until: Callable[[], bool] = lambda: False) -> None:
-    """Run the due messages of `target` for up to DRAIN_SECONDS, and request another drain if messages remain.
+def _drain(target: str, celery_queues: Collection[str], *, seconds: float) -> None:
+    """Run the due messages of `target` for up to `seconds`, and request another drain if messages remain.
 
     While slow handlers occupy all of this worker's processes, the worker cannot start other `drain` or `tick` tasks.
     This function therefore does their work too. It drains the other targets of the worker's `celery_queues`, and a
@@ -94,8 +96,8 @@ def _drain(target: str, celery_queues: Collection[str], *, until: Callable[[], b
         report = drainer.drain(
             *dict.fromkeys(map(get_source, targets)),
             targets=targets,
-            seconds=conf().drain_seconds,
-            should_stop=lambda: shutdown.is_requested() or until(),
+            seconds=seconds,
+            should_stop=shutdown.is_requested,
             on_backlog=due_messages.wake,  # Asks for another drain if more is due than this process can start.
             max_memory_kb=shared_state.current.max_memory_kb,
         )
@@ -123,15 +125,11 @@ def _poll_and_run(task: Task, first: periodic.PeriodicJob | None = None) -> None
     _wait_for_periodic_jobs(celery_queues, may_drain=not _is_outside_worker(task))
     if _is_outside_worker(task) or shutdown.is_requested():
         return
-    if target := _find_runnable_target(due_targets):
-        drain_and_poll(target, celery_queues)
-
-
-def _find_runnable_target(targets: Collection[str], *, keep_seconds: float = 0) -> str | None:
     runnable: list[str] = []
-    with log_failure(), connect_for_short_queries(keep_seconds=keep_seconds):
-        runnable = due_messages.find_runnable_targets(targets)
-    return runnable[0] if runnable else None
+    with log_failure(), connect_for_short_queries():
+        runnable = due_messages.find_runnable_targets(due_targets)
+    if runnable:
+        drain_and_poll(runnable[0], celery_queues)
 
 
 def _poll(
@@ -163,29 +161,34 @@ def log_failure() -> Iterator[None]:
 def _wait_for_periodic_jobs(celery_queues: Collection[str], *, may_drain: bool) -> None:
     """Wait for the periodic jobs that this process is running, and keep polling and draining meanwhile.
 
-    The process may exit once its Celery task returns, which would interrupt the jobs. The wait is limited to
-    `job_runner.get_patience()` seconds, and a job that takes longer continues in the background.
+    The process may exit once its Celery task returns, which would interrupt the jobs. Each job is awaited for
+    `job_runner.get_patience()` seconds, and then continues in the background. Polls and drains can start further jobs,
+    so they stop after that time too.
     """
     seconds = job_runner.get_patience()
     deadline = time.monotonic() + seconds
-
-    def has_ended() -> bool:
-        return not job_runner.get_unfinished(seconds) or time.monotonic() >= deadline
-
-    while not has_ended():
-        still_running = wait(job_runner.get_unfinished(seconds), timeout=CHECK_SECONDS).not_done
-        if not still_running or shutdown.is_requested():
+    while runs := job_runner.get_unfinished(seconds):
+        still_running = wait(runs, timeout=CHECK_SECONDS).not_done
+        if not still_running or shutdown.is_requested() or time.monotonic() >= deadline:
             continue
         if _is_poll_due():
             _poll(celery_queues)
         if may_drain and _can_run_handlers():
-            targets = list_targets(celery_queues)
-            if target := _find_runnable_target(targets, keep_seconds=5 * CHECK_SECONDS):
-                with shutdown.defer_sigterm():
-                    _drain(target, celery_queues, until=has_ended)
+            may_drain = False  # After an error, leave the messages to a later task.
+            with log_failure():
+                _drain_briefly(celery_queues)
+                may_drain = True
 
 
 def _can_run_handlers() -> bool:
     """Return False if a crash would be blamed on their messages, or if Celery is waiting to replace this process."""
     max_memory_kb = shared_state.current.max_memory_kb
     return not job_runner.may_crash_process() and not (max_memory_kb and mem_rss() > max_memory_kb)
+
+
+def _drain_briefly(celery_queues: Collection[str]) -> None:
+    # Use the drain loop's connection, because an urgent job may have borrowed the one for short queries.
+    find_targets = partial(due_messages.find_runnable_targets, list_targets(celery_queues))
+    if runnable := get_threads().call_on_drain_loop(find_targets):
+        with shutdown.defer_sigterm():
+            _drain(runnable[0], celery_queues, seconds=min(BRIEF_DRAIN_SECONDS, conf().drain_seconds))

@@ -178,6 +178,9 @@ class _Slots:
         """Make the kept connection, or a new one, the thread's default. The caller must hold `short_queries`."""
         previous = connections[DEFAULT_DB_ALIAS]
         connection, self.kept = self.kept, None
+        if connection is not None and not connection.is_usable():  # The server or a pooler has closed it.
+            _close_and_wait(connection)
+            connection = None
         if connection is None:
             connection = use_unpooled_connection()
             connection.inc_thread_sharing()
@@ -189,7 +192,7 @@ class _Slots:
                 timer = threading.Timer(keep_seconds, self.close_kept, [self.kept_until])
                 timer.daemon = True
                 timer.start()
-            if time.monotonic() < self.kept_until and not connection.errors_occurred:
+            if time.monotonic() < self.kept_until:
                 self.kept = connection
         finally:
             connections[DEFAULT_DB_ALIAS] = previous

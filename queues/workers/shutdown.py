@@ -22,6 +22,7 @@ SIGNAL_GAP_SECONDS = 2
 
 _is_signalled = threading.Event()
 """Set if this process has received SIGTERM during its current task."""
+_is_deferring = threading.Event()
 
 
 def is_requested() -> bool:
@@ -56,8 +57,8 @@ def defer_sigterm() -> Iterator[None]:
     its own. If that report comes, the block continues. Otherwise the previous signal handler is called.
     """
     previous = signal.getsignal(signal.SIGTERM)
-    # Change nothing in the main process, or if there is no Python signal handler to fall back to.
-    if current_process().name == "MainProcess" or not callable(previous):
+    # Change nothing in the main process, in a nested block, or if there is no Python signal handler to fall back to.
+    if current_process().name == "MainProcess" or _is_deferring.is_set() or not callable(previous):
         yield
         return
 
@@ -73,9 +74,11 @@ def defer_sigterm() -> Iterator[None]:
             time.sleep(0.02)  # This blocks only the main thread. Messages keep running on other threads.
 
     signal.signal(signal.SIGTERM, handle_sigterm)
+    _is_deferring.set()
     try:
         yield
     finally:
+        _is_deferring.clear()
         if signal.getsignal(signal.SIGTERM) is handle_sigterm:  # Otherwise the process is exiting.
             signal.signal(signal.SIGTERM, previous)
             _is_signalled.clear()

@@ -15,6 +15,9 @@ from queues.logs import get_logger
 
 log = get_logger(__name__)
 
+MIN_SHARED_SECONDS = 1
+"""A shorter limit could cancel the statement that restores the page's limit, and so fail the whole page."""
+
 
 class SectionError(StrEnum):
     """The reason why a section could not be loaded."""
@@ -49,6 +52,10 @@ class _SharedSavepoint:
         if not self.is_loading:
             self.end()
         return run(*args)
+
+    def can_share(self, seconds: float) -> bool:
+        # A section inside another needs its own savepoint, because the outer section may have opened an atomic block.
+        return not self.is_loading and seconds >= MIN_SHARED_SECONDS and not transaction.get_rollback()
 
     def end(self) -> None:
         limits, self.page_limits = self.page_limits, None
@@ -103,8 +110,7 @@ def load_section[T](name: str, query: Callable[[], T], *, seconds: float | None 
     if seconds is None:
         seconds = conf().section_timeout_seconds
     shared = _shared.get()
-    # A section inside another needs its own savepoint, because the outer section may have opened an atomic block.
-    isolate = shared.isolate if shared and not shared.is_loading else statement_timeout
+    isolate = shared.isolate if shared and shared.can_share(seconds) else statement_timeout
     try:
         with isolate(seconds):
             return Section(name=name, value=query())

@@ -175,8 +175,8 @@ class Attempt:
         outcome: How the attempt ended, or None until that is known.
         published: The messages with the task's own name that the attempt has published, as {task ID: `retries`}.
         retry_warnings: The letter warnings from this attempt and earlier ones, which are passed on to a retry.
-        reprs: The task's `argsrepr` and `kwargsrepr` headers.
-        encoded_body: The message's body, content type and content encoding.
+        reprs: The task's `argsrepr` and `kwargsrepr` headers that may hide its arguments.
+        encoded_body: The body, content type and content encoding of the call, or None if `reprs` are known to hide it.
         earlier_error: The exception that was already being handled when the attempt began. The task did not raise it.
             For example, Celery can fork a pool process while it handles a connection error. `sys.exception()` then
             returns that error for the whole life of the process.
@@ -216,22 +216,20 @@ class Attempt:
             current_errors.reset(previous_errors)
             _current.reset(previous)
 
-    def find_hiding_reprs(self) -> dict[str, Any]:
+    def select_hiding_reprs(self) -> dict[str, Any]:
         """Return the `reprs` that the sender has set to hide the task's arguments.
 
         The body is decoded again, because the task may have changed its arguments. If that fails, as with a serializer
         that reads from a database, the arguments count as hidden.
         """
         if self.encoded_body is None:
-            return {}
+            return self.reprs
         body, content_type, encoding = self.encoded_body
         try:
-            payload = loads(body, content_type, encoding, accept=[content_type])  # The worker has accepted this type.
+            args, kwargs, _ = loads(body, content_type, encoding, accept=[content_type])  # The worker has accepted it.
         except DecodeError:
             return self.reprs
-        if isinstance(payload, dict):  # Celery's protocol 1.
-            return find_hiding_reprs(self.reprs, payload.get("args"), payload.get("kwargs"))
-        return find_hiding_reprs(self.reprs, payload[0], payload[1])
+        return find_hiding_reprs(self.reprs, args, kwargs)
 
     @property
     def is_retried(self) -> bool:
@@ -484,7 +482,7 @@ def _pass_on_reprs(sender: str, headers: dict[str, Any], body: Any, **_: Any) ->
     attempt = _current.get()
     if attempt is None or sender != attempt.task_name or headers.get("id") != attempt.task_id:
         return
-    if reprs := attempt.find_hiding_reprs():
+    if reprs := attempt.select_hiding_reprs():
         headers.update(reprs | find_hiding_reprs(headers, body[0], body[1]))  # The args and kwargs.
 
 

@@ -128,9 +128,19 @@ def test_failed_section_undoes_no_write_of_the_page():
         with transaction.atomic():
             User.objects.create(username="in a block")
             load_section("users", User.objects.count)
-        assert load_section("slow", lambda: fetch(SLOW), seconds=0.05).error is SectionError.TIMEOUT
+        assert load_section("slow", lambda: fetch(SLOW), seconds=1).error is SectionError.TIMEOUT
 
     assert User.objects.count() == 2
+
+
+def test_section_does_not_cancel_the_rollback_of_a_page():
+    with page():
+        User.objects.create(username="unwanted")
+        load_section("users", User.objects.count)
+        transaction.set_rollback(True)
+        assert load_section("users", User.objects.count).error is SectionError.FAILED
+
+    assert not User.objects.exists()
 
 
 def test_failed_inner_section_does_not_fail_the_outer_one():

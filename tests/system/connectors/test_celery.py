@@ -20,6 +20,8 @@ from django.db.models.functions import Now
 
 from deadletters.client.hooks.attempts import Attempt, ObservedTrace
 from deadletters.client.messaging.brokers import describe_broker
+from deadletters.client.messaging.messages import BY_NAME_HEADER, PARAMETERS_HEADER
+from deadletters.common.tokens import TOKEN_HEADER, format_token
 from deadletters.connectors import ConnectorError
 from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.importing.importer import run_import
@@ -253,21 +255,34 @@ def test_retry_hides_only_what_the_sender_hid_after_changed_arguments_or_a_crash
     assert any("open answer" in record for record in records)
 
 
+@pytest.mark.slow
+def test_hidden_argument_that_has_become_a_keyword_stays_hidden_in_a_retry(worker):
+    task_id, answer = str(uuid4()), uuid4().hex
+    headers = {PARAMETERS_HEADER: "name, answer", BY_NAME_HEADER: "1", TOKEN_HEADER: format_token(uuid4())}
+    worker.fix()
+
+    worker.send("sign_in", "ann", answer, task_id=task_id, argsrepr="('ann', '***')", headers=headers)
+
+    (record,) = eventually(worker.get_records, "the retry has run")
+    _, received, *reprs = json.loads(record)
+    assert received == answer
+    assert answer not in str(reprs)
+
+
 @pytest.mark.parametrize(
     ("body", "expected"),
     [
         ('[["secret"], {"id": 7}, {}]', ["argsrepr"]),
-        ('{"args": ["secret"], "kwargs": {"id": 7}}', ["argsrepr"]),
         ('[["***"], {"id": 7}, {}]', []),
         ("no longer decodable", ["argsrepr", "kwargsrepr"]),
     ],
-    ids=["protocol 2", "protocol 1", "nothing hidden", "unreadable"],
+    ids=["hidden", "nothing hidden", "unreadable"],
 )
 def test_hiding_headers_are_found_from_the_encoded_body(body, expected):
     reprs = {"argsrepr": "('***',)", "kwargsrepr": "{'id': 7}"}
     attempt = Attempt("sign_in", "id", None, reprs=reprs, encoded_body=(body, "application/json", "utf-8"))
 
-    assert list(attempt.find_hiding_reprs()) == expected
+    assert list(attempt.select_hiding_reprs()) == expected
 
 
 @pytest.mark.slow

@@ -13,7 +13,8 @@ from queues.maintenance import job_runner, periodic, poller, redundant_wakeups
 from queues.maintenance.periodic import PeriodicJob
 from queues.models import DueWork, InboxMessage
 from queues.workers import shared_state
-from tests.support.workers import TIMEOUT
+from queues.workers.connections import connect_for_short_queries
+from tests.support.workers import TIMEOUT, eventually
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -54,6 +55,39 @@ def test_message_is_delivered_while_a_periodic_job_runs(delivered, run_tick):
     def send_and_wait():
         send("test.Known", 1)
         results.append(delivered.wait(TIMEOUT))
+
+    run_tick(send_and_wait)
+
+    assert results == [True]
+
+
+def test_message_is_delivered_while_jobs_use_every_other_connection(delivered, run_tick, configure):
+    configure(MAX_CONNECTIONS=4)
+    results = []
+
+    def send_and_wait():
+        with connect_for_short_queries():
+            send("test.Known", 1)
+            results.append(delivered.wait(TIMEOUT))
+
+    run_tick(send_and_wait)
+
+    assert results == [True]
+
+
+def test_slow_handler_that_starts_beside_a_job_does_not_stop_other_types(delivered, run_tick):
+    has_started, results = threading.Event(), []
+
+    @handles("test.Report", atomic=False)
+    def report(message):
+        has_started.set()
+        eventually(DueWork.objects.exclude(succeeded_at=None).exists, "the job has ended")
+        send("test.Known", 1)
+        results.append(delivered.wait(TIMEOUT))
+
+    def send_and_wait():
+        send("test.Report", 1)
+        has_started.wait(TIMEOUT)
 
     run_tick(send_and_wait)
 

@@ -69,12 +69,19 @@ def test_earlier_deadline_does_not_close_a_connection_that_is_kept_again(monkeyp
 
 
 @pytest.mark.parametrize("is_caught_inside", [False, True])
-def test_broken_connection_is_not_kept(is_caught_inside):
+def test_broken_connection_is_not_used_again(is_caught_inside):
     caught_inside = [OperationalError] if is_caught_inside else []
     with suppress(OperationalError), connect_for_short_queries(keep_seconds=60), suppress(*caught_inside):
         execute("SELECT pg_terminate_backend(pg_backend_pid())")
 
     assert get_session(keep_seconds=0.01)
+
+
+def test_kept_connection_is_replaced_if_the_server_has_closed_it():
+    pid = get_session(keep_seconds=60)
+    execute("SELECT pg_terminate_backend(%s, 60000)", [pid])
+
+    assert get_session(keep_seconds=0.01) != pid
 
 
 def test_borrowed_connection_is_not_kept(configure):
