@@ -17,6 +17,7 @@ from uuid import uuid4
 import psycopg
 import redis
 
+from deadletters.monitoring.schedules.entries import BEAT_MARKER
 from deadletters.standalone.embedded.paths import DataPaths, make_data_dir
 from deadletters.standalone.embedded.services import Services, create_services, lock_data_dir
 from tests.support.workers import CREATE_EFFECTS_TABLE, Shop, eventually, start_fork_server
@@ -81,9 +82,10 @@ class Cluster(Shop):
 
     def wait_for_periodic_jobs(self) -> None:
         """Make all periodic jobs due, and wait until they have succeeded."""
-        eventually(lambda: self.execute("SELECT 1 FROM queues_due_work WHERE name <> 'tick'"), "the jobs are known")
-        self.execute("UPDATE queues_due_work SET due_at = now(), succeeded_at = NULL WHERE name <> 'tick'")
-        statement = "SELECT name FROM queues_due_work WHERE succeeded_at IS NULL"
+        is_job = f"name NOT IN ('tick', '{BEAT_MARKER}')"
+        eventually(lambda: self.execute(f"SELECT 1 FROM queues_due_work WHERE {is_job}"), "the jobs are known")
+        self.execute(f"UPDATE queues_due_work SET due_at = now(), succeeded_at = NULL WHERE {is_job}")
+        statement = f"SELECT name FROM queues_due_work WHERE succeeded_at IS NULL AND {is_job}"
         eventually(lambda: not self.execute(statement), "the periodic jobs have run")
 
     def start_worker(
