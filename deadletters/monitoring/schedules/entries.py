@@ -119,7 +119,7 @@ def report(
     """
     _lock()
     now = database_now()
-    DueWork.objects.bulk_create([DueWork(name=BEAT_MARKER)], ignore_conflicts=True)
+    DueWork.objects.bulk_create([DueWork(name=BEAT_MARKER, succeeded_at=now)], ignore_conflicts=True)
     stored = _load()
     app_name = get_app_name(app)
     own_names = {entry.name for entry in schedule.get_entries()}
