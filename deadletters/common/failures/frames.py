@@ -80,6 +80,7 @@ def find_application_path(frames: Sequence[tuple[str, str, str]]) -> str:
     return ""
 
 
+@lru_cache(maxsize=1_024)  # The failures of an outage have the same few files.
 def is_application_file(file: str, application_path: str = "") -> bool:
     """Return True if a file belongs to the application, and False if it belongs to a library.
 
