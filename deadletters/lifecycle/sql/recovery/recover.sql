@@ -243,6 +243,14 @@ BEGIN
                 WHERE o.dead_letter_id = letter.id ORDER BY o.number DESC LIMIT 1) latest);
 END $$;
 
+-- Locks letters in id order. Each recovered message needs this, and planning a plain query on this table would take
+-- longer than running it.
+CREATE FUNCTION deadletters_lock_letters(p_letters uuid[]) RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
+BEGIN
+    PERFORM FROM (SELECT id FROM unnest(p_letters) AS id ORDER BY id) wanted
+      CROSS JOIN LATERAL (SELECT FROM wh_dead_letters l WHERE l.dead_letter_id = wanted.id LIMIT 1 FOR UPDATE) l;
+END $$;
+
 -- Marks letters and their run items as recovered. Called in the transaction that records a handler's success.
 --
 -- p_skip_reasons: {letter id: reason} for messages whose handler was not called. These are not recovered: the
