@@ -18,7 +18,14 @@ from uuid import NAMESPACE_URL, uuid5
 
 from billiard import get_start_method
 from celery import Task, shared_task
-from celery.signals import celeryd_after_setup, task_postrun, worker_process_init, worker_process_shutdown, worker_ready
+from celery.signals import (
+    celeryd_after_setup,
+    task_postrun,
+    worker_process_init,
+    worker_process_shutdown,
+    worker_ready,
+    worker_shutdown,
+)
 from django.db import Error, close_old_connections
 from django.db.models import Exists, Q
 
@@ -27,7 +34,7 @@ from deadletters.common.scheduled_runs import SEND_TASK, Run, Step, clean_name, 
 from queues import inbox
 from queues.conf import classifiers, conf, dead_letter_store
 from queues.core.messages import NewMessage, as_uuid
-from queues.drainer.threads import get_threads
+from queues.drainer.threads import flush_counts, get_threads
 from queues.logs import get_logger
 from queues.maintenance import (
     beat_watch,
@@ -88,15 +95,16 @@ def drain(task: Task, target: str, is_from_poll: bool = False) -> None:
         is_from_poll: True if `due_messages` sent this task. This task must then acknowledge the wake-up. Until it does,
             `due_messages.wake` sends few further tasks for the target, so that they do not pile up in the broker.
     """
+    sent_at = (task.request.headers or {}).get(wakeups.SENT_AT_HEADER)
     if is_from_poll:
         # `call_on_drain_loop` makes the query on the drainer's thread, and so on the drainer's database connection.
         get_threads().call_on_drain_loop(partial(due_messages.acknowledge, target))
-    elif redundant_wakeups.should_merge_drain(target, sent_at=(task.request.headers or {}).get(wakeups.SENT_AT_HEADER)):
+    elif redundant_wakeups.should_merge_drain(target, sent_at=sent_at):
         # This task is probably one of many stale wake-ups. One later drain covers all.
         redundant_wakeups.drain_later(target)
         return
 
-    poller.drain_and_poll(target, poller.get_celery_queues(task))
+    poller.drain_and_poll(target, poller.get_celery_queues(task), may_be_quick=sent_at is not None and not is_from_poll)
 
 
 @queues_task(name=schedule.TICK_TASK)
@@ -229,10 +237,12 @@ def _close_old_connections(sender: Task, **_: Any) -> None:
         close_old_connections()
 
 
+@worker_shutdown.connect
 @worker_process_shutdown.connect
-def flush_wakeups(**_: Any) -> None:
-    """Send any pending wake-ups before a Celery pool process exits, because such a process skips `atexit` functions."""
+def flush_before_exit(**_: Any) -> None:
+    """Send any pending wake-ups and counts. A Celery pool process skips `atexit` functions."""
     wakeups.flush()
+    flush_counts()
 
 
 def cleanup() -> None:

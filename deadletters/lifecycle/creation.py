@@ -65,7 +65,9 @@ def move_failed(messages: Sequence[FailedMessage]) -> dict[UUID, UUID]:
         [first.source, json.dumps(moves), first.instance_id, first.generation, first.lease_token],
     )
     letter_ids = dict(rows)
-    scan.apply_on_arrival(list(letter_ids.values()))  # Adds the subjects that subject rules find.
+    # Policies and alerts read the subjects at once, so a letter must not get less time because it has company.
+    seconds = min(scan.ARRIVAL_SECONDS * len(letter_ids), conf().lease_seconds / 3)  # Locked rows are not renewed.
+    scan.apply_on_arrival(list(letter_ids.values()), seconds=seconds)
     with_secrets = {message.source_id for message in messages if message.may_have_secrets}
     secret_ids.update_secret_ids([pk for message_id, pk in letter_ids.items() if message_id in with_secrets])
     # Each move proposed a new letter id. If another id came back, the message already had a letter, so this is a failed

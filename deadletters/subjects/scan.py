@@ -55,17 +55,18 @@ NOT EXISTS (
 """
 
 
-def apply_on_arrival(letter_ids: Sequence[UUID]) -> None:
+def apply_on_arrival(letter_ids: Sequence[UUID], *, seconds: float | None = None) -> None:
     """Find and store the subjects of letters that the current transaction has created or changed.
 
-    Letters on which the rules are too slow, or fail, are left for the background scan.
+    Letters that are not reached within `seconds` (by default ARRIVAL_SECONDS), or on which the rules fail, are left for
+    the background scan.
     """
     rules, version = load_rules()
     if not rules:
         return
     try:
         with transaction.atomic():
-            findings = find_subjects(letter_ids, rules, seconds=ARRIVAL_SECONDS, max_cost=ARRIVAL_COST)
+            findings = find_subjects(letter_ids, rules, seconds=seconds or ARRIVAL_SECONDS, max_cost=ARRIVAL_COST)
             save_findings(findings, version, is_arrival=True)
     except DatabaseError as error:
         if is_connection_error(error):

@@ -15,7 +15,7 @@ from kombu.utils import compat
 
 from queues.core.registry import MAX_CONCURRENCY
 from queues.db import use_unpooled_connection
-from queues.drainer import database, extra_connections, stalls
+from queues.drainer import database, extra_connections, quick, stalls
 from queues.drainer.fairness import RecentUsage
 from queues.drainer.session import build_reset_sql
 from queues.workers.connections import IDLE_SECONDS
@@ -28,6 +28,7 @@ class Threads:
         reset_sql: The SQL that restores a database session after a handler. `connect` sets it.
         subscribed_sources: The sources whose subscriptions a drain has stored since `connect` last connected.
         usage: The time that each lane has recently used, which decides the order of the lanes.
+        recent: The state that lets a drain be quick.
     """
 
     def __init__(self) -> None:
@@ -49,6 +50,8 @@ class Threads:
         self.reset_sql = ""
         self.subscribed_sources: set[str] = set()
         self.usage = RecentUsage()
+        self.recent = quick.RecentDrains()
+        self._is_saving_counts_soon = False
         self.roll_up_at = -math.inf
         """The `time.monotonic()` value from which a drain of this process may next call `counters.roll_up`."""
 
@@ -125,6 +128,21 @@ class Threads:
 
         self._event_loop.call_soon_threadsafe(restart_timer)
 
+    def save_counts_soon(self) -> None:
+        """Save the counts of quick drains within THOROUGH_SECONDS, even if no other drain follows."""
+        if not self._is_saving_counts_soon:
+            self._is_saving_counts_soon = True
+            loop = self._event_loop
+            loop.call_soon_threadsafe(loop.call_later, quick.THOROUGH_SECONDS, self.save_counts)
+
+    def save_counts(self) -> Future[None]:
+        def save() -> None:
+            self._is_saving_counts_soon = False
+            if connection.connection is not None:  # After an outage, the counts wait for the next drain.
+                self.recent.counter.save()
+
+        return self.drain_loop.submit(save)
+
     def discard_broken_connections(self) -> None:
         """Test the pool's idle connections, and discard the broken ones.
 
@@ -141,6 +159,7 @@ class Threads:
 
     def close(self) -> None:
         """Close the connections and stop the threads. No drain may be running."""
+        self.save_counts()
         self.drain_loop.submit(self.disconnect).result()
         self.drain_loop.shutdown()
         self._workers.shutdown()
@@ -160,6 +179,12 @@ def get_threads() -> Threads:
         if os.getpid() not in _threads_by_process:
             _threads_by_process[os.getpid()] = Threads()
         return _threads_by_process[os.getpid()]
+
+
+def flush_counts(timeout: float = 1) -> None:
+    """Save the counts of this process's quick drains now, because the process is about to exit."""
+    if threads := _threads_by_process.get(os.getpid()):
+        wait([threads.save_counts()], timeout)
 
 
 def close_threads() -> None:

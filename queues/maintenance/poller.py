@@ -67,16 +67,16 @@ def has_task_looked_since(monotonic_time: float) -> bool:
 
 
 @shutdown.defer_sigterm()
-def drain_and_poll(target: str, celery_queues: Collection[str]) -> None:
+def drain_and_poll(target: str, celery_queues: Collection[str], *, may_be_quick: bool = False) -> None:
     """Drain `target`, and then wait for the periodic jobs that have started meanwhile."""
-    _drain(target, celery_queues, seconds=conf().drain_seconds)
+    _drain(target, celery_queues, seconds=conf().drain_seconds, may_be_quick=may_be_quick)
     receives_ticks = schedule.get_tick().queue in celery_queues
     if not receives_ticks and _is_poll_due():
         _poll(celery_queues)  # Do not rely on another worker to receive the ticks and poll.
     _wait_for_periodic_jobs(celery_queues, may_drain=True)
 
 
-def _drain(target: str, celery_queues: Collection[str], *, seconds: float) -> None:
+def _drain(target: str, celery_queues: Collection[str], *, seconds: float, may_be_quick: bool = False) -> None:
     """Run the due messages of `target` for up to `seconds`, and request another drain if messages remain.
 
     While slow handlers occupy all of this worker's processes, the worker cannot start other `drain` or `tick` tasks.
@@ -100,6 +100,7 @@ def _drain(target: str, celery_queues: Collection[str], *, seconds: float) -> No
             should_stop=shutdown.is_requested,
             on_backlog=due_messages.wake,  # Asks for another drain if more is due than this process can start.
             max_memory_kb=shared_state.current.max_memory_kb,
+            may_be_quick=may_be_quick,
         )
     finally:
         has_ended.set()

@@ -6,8 +6,8 @@
 --   sent + returned = rows in the table + succeeded + dead_lettered + removed
 --
 -- "returned" counts the messages that a recovery has put back. The triggers in work_table.sql count inserted rows, and
--- count every deleted row as removed. A function that completes or dead-letters a message then adds a second delta,
--- such as (succeeded = 1, removed = -1), which moves the count to the right column.
+-- count a deleted row as removed unless it has succeeded. A function that dead-letters messages then adds a second delta,
+-- such as (dead_lettered = 1, removed = -1), which moves the count to the right column.
 
 -- Counts truncated rows as removed, because TRUNCATE does not fire delete triggers. The count is exact only under
 -- READ COMMITTED: an older snapshot would miss rows that TRUNCATE still removes.

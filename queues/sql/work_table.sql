@@ -36,8 +36,21 @@ CREATE TRIGGER queues_after_insert_{{work}} AFTER INSERT ON {{work}}
 -- Sequential scans are off because a plan that was cached while wh_streams was empty would read that whole table for
 -- each deleted message.
 CREATE FUNCTION queues_after_delete_{{work}}() RETURNS trigger LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    v_count bigint;
+    v_in_streams bigint;
+    v_succeeded bigint := 0;
 BEGIN
-    INSERT INTO queues_counter_deltas (source, removed) SELECT '{{work}}', count(*) FROM deleted HAVING count(*) > 0;
+    SELECT count(*), count(w.stream_id) INTO v_count, v_in_streams FROM deleted w;
+    IF current_setting('queues.succeeding', true) = '{{work}}' THEN  -- Set by queues_record_{{work}}.
+        v_succeeded := v_count;
+    END IF;
+    IF v_count > 0 THEN
+        INSERT INTO queues_counter_deltas (source, succeeded, removed) VALUES ('{{work}}', v_succeeded, v_count - v_succeeded);
+    END IF;
+    IF v_in_streams = 0 THEN
+        RETURN NULL;
+    END IF;
     INSERT INTO wh_arrivals (queue, stream_id)
     SELECT DISTINCT {{queue}}, w.stream_id FROM deleted w
      -- Record an arrival if the message was delayed, or if its stream is not leased.

@@ -1,21 +1,28 @@
 """Attributing a crash to a message, from the crash journal or, if that is lost, from an expired lease."""
 
 import os
+import time
 from contextlib import contextmanager, suppress
+from unittest.mock import patch
 from uuid import uuid4
 
+import psycopg
 import pytest
 from django.db import transaction
 
+from deadletters.common.failures.failure import attribute, attribution, detail
 from deadletters.models import DeadLetter, TaskCount
-from queues import Delay, send
+from queues import Delay, Subject, send
 from queues.conf import conf
 from queues.core.attempts import MAX_REFUNDS
-from queues.core.outcomes import Cause, FailureReason
+from queues.core.outcomes import Cause, FailureReason, RetryLimits
+from queues.core.registry import AfterDeath, Handler
 from queues.core.sources import INBOX, Queue
+from queues.drainer import journal_results
 from queues.drainer.crash_journal import ClaimJournal, State, open_journal
 from queues.drainer.crash_recovery import recover_crashed_drains, recover_journal
-from queues.models import DeliveryLogEntry
+from queues.drainer.delivery import Delivery
+from queues.models import DeliveryLogEntry, StreamBlock
 from tests.support.claims import report_worker
 from tests.support.sources import always_fail, attempt_counters, create_driver
 from tests.support.unrelated import own, own_sql
@@ -74,6 +81,84 @@ def test_crash_counts_only_for_the_running_message(work, crash, journal_dir):
     assert list(journal_dir.iterdir()) == []
     work.make_all_due()
     assert len(work.claim()[0]) == 3
+
+
+@contextmanager
+def crash_with_waiting_failure(inbox, journal_dir, error, handler=None):
+    """Yield the journal of a claim whose first message has failed with `error`. The drain crashes on exit."""
+    with suppress(SystemExit), open_journal(journal_dir, uuid4()) as directory:
+        rows, lease = inbox.claim()
+        journal = ClaimJournal(directory, lease)
+        journal.add_messages(rows)
+        limits = RetryLimits(max_attempts=1, max_delays=None)
+        delivery = Delivery(lease, rows[0], handler, limits, started_at=time.time())
+        journal.keep_result(0, journal_results.serialize(delivery.failed(error)))
+        yield journal
+        raise SystemExit
+
+
+def test_waiting_failure_keeps_its_error_and_subjects_through_an_outage_of_its_recovery(inbox, journal_dir):
+    inbox.put()
+    error = detail(attribute(KeyError("naïve\n\ud800"), Subject("order", 7)), {"fee": 2})
+    with crash_with_waiting_failure(inbox, journal_dir, error):
+        pass
+    with patch("queues.drainer.record.save", side_effect=psycopg.OperationalError):
+        recover_crashed_drains()
+    recover_crashed_drains()
+
+    letter = own(DeadLetter).get()
+    assert (letter.error_text, letter.attempts_when_dlq) == (attribution(error).text, 1)
+    assert letter.failure_detail == {"subjects": [{"type": "order", "id": "7"}], "detail": {"fee": 2}}
+    assert inbox.logged() == [(1, "failure")]
+    assert list(journal_dir.iterdir()) == []
+
+
+@pytest.mark.parametrize("is_saving", [False, True])
+def test_running_handler_is_blamed_for_a_crash_only_if_no_failure_was_being_saved(inbox, journal_dir, is_saving):
+    inbox.put()
+    inbox.put()
+    with crash_with_waiting_failure(inbox, journal_dir, KeyError()) as journal:
+        journal.set_state(1, State.RUNNING)
+        if is_saving:
+            journal.mark_saving(0)
+    recover_crashed_drains()
+
+    assert get_counters(inbox) == [(1, 0, is_saving)]
+    assert own(DeadLetter).get().error_text == "KeyError"
+
+
+def test_waiting_letter_keeps_the_build_and_the_options_with_which_it_failed(inbox, journal_dir, configure):
+    inbox.put(stream="cart")
+    configure(GENERATION="old")
+    handler = Handler(type="test.N", function=print, after_death=AfterDeath.CONTINUE)
+    with crash_with_waiting_failure(inbox, journal_dir, KeyError(), handler):
+        pass
+    configure(GENERATION="new")
+    recover_crashed_drains()
+
+    letter = own(DeadLetter).get()
+    assert letter.generation == "old"
+    assert not StreamBlock.objects.filter(stream_id=letter.stream_id).exists()
+
+
+def test_result_that_the_database_rejects_counts_as_an_interruption(inbox, journal_dir):
+    inbox.put()
+    with crash_with_waiting_failure(inbox, journal_dir, KeyError()):
+        pass
+    with patch("queues.drainer.record.save", side_effect=psycopg.DataError):
+        recover_crashed_drains()
+    recover_crashed_drains()
+
+    assert inbox.logged() == [(1, "released")]
+
+
+def test_incomplete_result_counts_as_an_interruption(inbox, journal_dir):
+    inbox.put()
+    with crash_with_waiting_failure(inbox, journal_dir, KeyError()) as journal:
+        journal.keep_result(0, '{"kind": "fail')
+    recover_crashed_drains()
+
+    assert inbox.logged() == [(1, "released")]
 
 
 def test_crash_on_the_last_attempt_is_counted_as_a_failure(inbox, crash):

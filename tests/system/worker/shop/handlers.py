@@ -102,6 +102,7 @@ def succeed_slowly(message):
 
 
 @handles("test.Terminal")
+@handles("test.FailOnce", atomic=False, max_attempts=1)
 def decline(message):
     succeed(message)
     raise Terminal("declined")

@@ -22,7 +22,7 @@ DRAINER_POINTS = {
     "before_commit": (AFTER, "queues.drainer.record.write"),
     "before_closing_query": (BEFORE, "queues.drainer.session.Session.commit"),
     "after_closing_query": (AFTER, "queues.drainer.session.Session.commit"),
-    "after_commit": (BEFORE, "queues.drainer.execute.JobRunner.finish"),
+    "after_commit": (BEFORE, "queues.drainer.crash_journal.ClaimJournal.mark_recorded"),
     "before_release": (BEFORE, "queues.store.claims.Lease.release"),
     "after_release": (AFTER, "queues.store.claims.Lease.release"),
     "before_journal_delete": (BEFORE, "queues.drainer.crash_journal.ClaimJournal.delete"),
