@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
+from uuid import uuid4
 
 from celery import current_app
 from django.conf import settings
@@ -24,6 +25,7 @@ from deadletters.base.filters import LetterFilter
 from deadletters.base.filters.selection import Matching
 from deadletters.connectors.remote.tokens import issue_token
 from deadletters.contrib.alerts.defaults import create_default_alert_rules
+from deadletters.letters import search_index
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
@@ -35,7 +37,7 @@ from deadletters.models import (
 )
 from deadletters.recovery import services
 from deadletters.recovery.plan import Plan
-from tests.bench import service, tasks, work
+from tests.bench import cpu, service, tasks, work
 from tests.bench.harness import Bench, Sample, execute
 from tests.bench.inbox import get_peak_memory, wait_until_ready
 from tests.bench.letters import TABLES
@@ -55,7 +57,7 @@ class Project:
     """The stand-alone product, whose worker captures its own tasks."""
 
     app = current_app
-    capture_ratio, failure_ratio, recovery_ratio = 0.78, 0.54, 0.32
+    success_ms, failure_ms, recovery_ratio = 0.65, 4.0, 0.32
     """The recorded results with empty tasks, which guard against regression."""
 
     def create_worker(self, *, captures: bool, is_failing: bool = False) -> Workers:
@@ -81,7 +83,7 @@ class Service(Project):
     """A service that reports to the dashboard at `url`."""
 
     app = service.app
-    capture_ratio, failure_ratio, recovery_ratio = 0.72, 0.62, 0.42
+    success_ms, failure_ms, recovery_ratio = 0.6, 1.7, 0.42
 
     def __init__(self, url: str) -> None:
         self.url, self.token = url, issue_token(RemoteSource.objects.get_or_create(name="bench")[0])
@@ -116,20 +118,51 @@ def run_dashboard() -> Iterator[Service]:
 def celery_capture(bench: Bench, project: Project | None = None) -> None:
     """Successful tasks, with capture on against off."""
     project = project or Project()
-    bench.guard("capture on / off", compare_capture(bench, project, is_failing=False), recorded=project.capture_ratio)
+    guard_added_time(bench, project, is_failing=False, recorded_ms=project.success_ms)
 
 
 def celery_failures(bench: Bench, project: Project | None = None) -> None:
     """Fail and store, against failing without capture."""
     project = project or Project()
-    bench.guard("capture on / off", compare_capture(bench, project, is_failing=True), recorded=project.failure_ratio)
+    guard_added_time(bench, project, is_failing=True, recorded_ms=project.failure_ms)
 
 
-def compare_capture(bench: Bench, project: Project, *, is_failing: bool) -> float:
+def guard_added_time(bench: Bench, project: Project, *, is_failing: bool, recorded_ms: float) -> None:
+    """Guard the time that capture adds to each task. A ratio would trip whenever Celery itself became faster."""
     run = partial(run_backlog, project, bench.size(TASKS), is_failing=is_failing)
     cases = {"capture off": partial(run, captures=False), "capture on": partial(run, captures=True)}
     rates = bench.measure("tasks/s", cases)
-    return rates["capture on"] / rates["capture off"]
+    added_ms = max(1_000 / rates["capture on"] - 1_000 / rates["capture off"], 0.01)
+    bench.guard("added to each task", added_ms, recorded=recorded_ms, is_cost=True, unit="ms")
+
+
+def celery_cpu(bench: Bench) -> None:
+    """The CPU time that capture adds to a task with 200 IDs, and to each of two failures a second."""
+    project = Project()
+    ids = {"ids": [str(uuid4()) for _ in range(200)]}
+
+    def measure(count: int, *, interval: float, is_failing: bool, captures: bool) -> Sample:
+        clear_letters()
+        with project.create_worker(captures=captures, is_failing=is_failing) as workers:
+            project.wait_until_ready(workers)
+            for size in (4, count):  # The first tasks load the code of capture.
+                work.clear_marks()
+                start = cpu.read(workers)
+                for number in range(size):
+                    payload = work.build_payload(number, mark=True) | ({} if is_failing else ids)
+                    tasks.fail_on_request.delay(payload)
+                    time.sleep(interval)
+                workers.wait_until(lambda size=size: len(work.read_marks()) == size, interval=0.1)
+            return Sample(sum(cpu.read(workers).since(start, per=count)))
+
+    cases = {
+        "200 IDs": partial(measure, bench.size(TASKS), interval=0, is_failing=False),
+        "two failures a second": partial(measure, bench.size(20), interval=0.5, is_failing=True),
+    }
+    for name, run in cases.items():
+        runs = {f"{name}, off": partial(run, captures=False), f"{name}, on": partial(run, captures=True)}
+        without, with_capture = bench.measure("ms", runs).values()
+        bench.report(f"{name}, added", "ms", [Sample(with_capture - without)])
 
 
 def celery_recovery(bench: Bench, project: Project | None = None) -> None:
@@ -150,6 +183,7 @@ def celery_recovery(bench: Bench, project: Project | None = None) -> None:
         run_backlog(project, count, captures=True, is_failing=True)
         with project.create_worker(captures=True) as workers:
             project.wait_until_ready(workers)
+            search_index.update_index(TIMEOUT_SECONDS)  # Otherwise the worker would index during the recovery.
             scope = Matching(filters=LetterFilter(type=tasks.fail_on_request.name, status="open"))
             run = RecoveryRun.objects.filter(pk=services.prepare(user=user, scope=scope))
             workers.wait_until(run.filter(state=RunState.READY).exists)
