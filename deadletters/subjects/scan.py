@@ -26,6 +26,7 @@ from deadletters.subjects.rules import describe_settings, load_rules, record_set
 from queues.db import fetch_all
 from queues.drainer.database import is_connection_error
 from queues.logs import get_logger
+from queues.read_cache import read_once
 
 log = get_logger(__name__)
 
@@ -97,6 +98,7 @@ def continue_scan(seconds: float = 60) -> bool:
             return True
 
 
+@read_once
 def list_unseen(version: str, limit: int) -> list[UUID]:
     """Return the ids of up to `limit` letters on which this `version` of the subject rules has not been tried."""
     # Query the versions below and above separately. Ordered ranges use the index regardless of planner statistics.

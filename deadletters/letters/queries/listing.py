@@ -59,6 +59,7 @@ from deadletters.models.letters import EARLIEST_TIME, OWN_STREAM_ID, OWNER_PREFI
 from deadletters.subjects.queries import select_links
 from queues.core.sources import ALL_STREAMS
 from queues.models import Perspective
+from queues.read_cache import read_once
 
 SEQUENTIAL_SCAN_LIMIT = 1_000
 """The number of letters of sequential perspectives that a stream filter checks. See `_match_streams`."""
@@ -506,6 +507,11 @@ def _match_id(uuid: UUID) -> Q:
     return Q(pk=uuid) | Q(source_id=uuid) | Q(original_id=uuid) | Q(stream_id=uuid)
 
 
+@read_once
+def _is_known_id(uuid: UUID) -> bool:
+    return DeadLetter.objects.filter(_match_id(uuid)).exists()
+
+
 def _get_search_text(filters: LetterFilter) -> str:
     """Return the filter's search term, or "" if the term is the ID of an existing letter, message or stream.
 
@@ -513,7 +519,7 @@ def _get_search_text(filters: LetterFilter) -> str:
     the letters that merely mention the ID.
     """
     uuid = filters.exact_id
-    if uuid and DeadLetter.objects.filter(_match_id(uuid)).exists():
+    if uuid and _is_known_id(uuid):
         return ""
     return filters.q
 

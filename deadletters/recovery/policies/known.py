@@ -21,6 +21,7 @@ from queues.core.outcomes import FailureReason
 from queues.core.sources import BROKER, INBOX, OUTBOX
 from queues.db import fetch_all
 from queues.masking.text import mask_text
+from queues.read_cache import read_once
 
 SAMPLE_SIZE = 500
 """The maximum number of letters that one search reads."""
@@ -80,6 +81,13 @@ def list_tasks(source: str, pattern: str = "") -> list[tuple[str, str]]:
     # A task can have many rows of counts, so read more rows than for the letters.
     tasks.update(counts.values_list("task", "source")[: 10 * SAMPLE_SIZE])
 
+    return _filter_tasks(tasks | _list_registered_tasks(source), pattern)
+
+
+@read_once
+def _list_registered_tasks(source: str) -> set[tuple[str, str]]:
+    in_source = Q(source=source) if source else Q()
+    tasks: set[tuple[str, str]] = set()
     # A worker's `routes` has its task names as keys. Many workers have identical routes, and so the same `routes_hash`.
     # Read only the newest worker for each hash.
     route_tables = SourceWorker.objects.filter(in_source).values("source", "routes_hash").annotate(newest=Max("pk"))
@@ -92,7 +100,7 @@ def list_tasks(source: str, pattern: str = "") -> list[tuple[str, str]]:
         builds = Generation.objects.filter(source="").order_by("-last_seen_at")
         for message_types in builds.values_list("types", flat=True)[:MAX_BUILDS]:
             tasks.update((name, INBOX) for name in message_types)
-    return _filter_tasks(tasks, pattern)
+    return tasks
 
 
 def _filter_tasks(tasks: set[tuple[str, str]], pattern: str) -> list[tuple[str, str]]:
