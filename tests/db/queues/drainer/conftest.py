@@ -26,3 +26,14 @@ def trigger(sql):
             sql("DROP FUNCTION test_trigger CASCADE")
 
     return install
+
+
+@pytest.fixture
+def whole_claims(monkeypatch):
+    """The first claim has one message, and the second has the rest, however slow the machine is."""
+    monkeypatch.setattr("queues.drainer.lanes.PREFETCH_SECONDS", 600)
+    monkeypatch.setattr("queues.drainer.worker_threads.TURN_SECONDS", 600)
+    monkeypatch.setattr("queues.core.tuning.RELEASE_UNSTARTED_SECONDS", 600)
+    monkeypatch.setattr("queues.core.tuning.FAILURE_BATCH_MS", 600_000)
+    monkeypatch.setattr("queues.drainer.unsaved.MAX_SAVE_SECONDS", 600)
+    monkeypatch.setattr("queues.drainer.unsaved.OVERDUE_SECONDS", 600)

@@ -57,6 +57,22 @@ def test_quick_drain_follows_a_stream_through_its_types():
     assert wake().counts == {"success": 3}
 
 
+def test_quick_drain_follows_a_stream_through_its_destinations(configure):
+    configure(ROUTES={"here": "inbox", "there": "inbox"})
+    for destination in ("here", "there", "here"):
+        publish("test.N", 1, destination=destination, stream="cart")
+
+    assert wake(OUTBOX, INBOX, PERSPECTIVES).by_source[OUTBOX] == {"success": 3}
+
+
+def test_quick_drain_follows_streams_that_cross_each_other():
+    handles("test.Other", atomic=False, concurrency=2)(lambda message: None)
+    for stream, names in {"a": ("test.N", "test.Other"), "b": ("test.Other", "test.N")}.items():
+        send_many([NewMessage(type=name, payload=1, stream=stream) for name in names * 2])
+
+    assert wake().counts == {"success": 8}
+
+
 def test_quick_drain_applies_all_events():
     projects("totals", "test.Added", independent_streams=True)(lambda event: None)
     drain(*SOURCES)
