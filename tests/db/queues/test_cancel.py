@@ -168,6 +168,21 @@ def test_later_message_of_an_expired_claim_is_kept_after_another_worker_releases
     assert handled == [0, 1]
 
 
+@with_commits
+def test_claim_that_never_reached_its_worker_keeps_only_the_messages_of_an_earlier_claim(expire_leases):
+    earlier = [send("test.A", n, stream="earlier").message_id for n in range(3)]
+    claim()
+    expire_leases()
+    new = send("test.A", 3, stream="new").message_id
+    rows, lease = claim_messages(Queue(INBOX), per_stream=1)
+    assert {row.message_id for row in rows} == {earlier[0], new}
+
+    lease.release_all()
+
+    assert [cancel(message_id) for message_id in earlier] == [False] * 3
+    assert cancel(new)
+
+
 @with_and_without_stream
 def test_message_of_a_revoked_claim_is_kept_after_another_worker_releases_it(handled, stream):
     message_id = send("test.A", 1, stream=stream, max_attempts=1).message_id

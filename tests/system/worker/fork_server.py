@@ -5,6 +5,7 @@ Each line of input is a JSON object with `argv`, `environment` and the path of a
 - TEST_DIR: the directory of the test.
 - TEST_QUEUES: a JSON object that overrides keys of the QUEUES setting.
 - TEST_RECEIVE_BATCH: overrides `tuning.RECEIVE_BATCH`.
+- TEST_OVERDUE_SECONDS: overrides `unsaved.OVERDUE_SECONDS`.
 - TEST_KILL_AT: see `shop.kill_points`.
 - TEST_CLOCK_AHEAD_SECONDS: advances the process's clock, but not the database's.
 """
@@ -67,6 +68,8 @@ def run_command(request: dict[str, Any]) -> NoReturn:
         overrides = {"JOURNAL_DIR": Path(os.environ["TEST_DIR"], "journal"), **json.loads(os.environ["TEST_QUEUES"])}
         override_settings(QUEUES=settings.QUEUES | overrides).enable()
         tuning.RECEIVE_BATCH = int(os.environ.get("TEST_RECEIVE_BATCH", tuning.RECEIVE_BATCH))
+        if seconds := os.environ.get("TEST_OVERDUE_SECONDS"):
+            vars(import_module("queues.drainer.unsaved"))["OVERDUE_SECONDS"] = float(seconds)
         if seconds := os.environ.get("TEST_CLOCK_AHEAD_SECONDS"):
             time_machine.travel(datetime.now(UTC) + timedelta(seconds=float(seconds))).start()
         kill_points.install()

@@ -60,7 +60,7 @@ def test_release_of_a_whole_lease_uses_no_attempt(work):
     rows, _ = work.claim()
 
     assert get_ids(rows) == message_ids
-    assert [(row.attempts - row.releases, row.suspect) for row in rows] == [(0, False)] * 2 + [(4, False)]
+    assert [(row.attempts, row.releases, row.suspect) for row in rows] == [(0, 0, False)] * 2 + [(4, 0, False)]
 
 
 @with_and_without_stream
