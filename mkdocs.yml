@@ -35,6 +35,7 @@ nav:
       - operator-guide/queues.md
       - operator-guide/celery-queues.md
       - operator-guide/triage.md
+      - how-to/diagnostics.md
       - operator-guide/recovery.md
       - operator-guide/automatic-recovery.md
       - how-to/alerts.md

@@ -25,6 +25,7 @@ from django.dispatch import receiver
 from django.utils.functional import cached_property
 from django.utils.module_loading import import_string
 
+from deadletters.common.diagnostics.stored import Level
 from deadletters.common.disks import get_temporary_directory
 from queues.core.classifiers import DEFAULT_CLASSIFIERS
 from queues.core.dead_letters import DeadLetterStore
@@ -170,6 +171,8 @@ class QueueSettings:
     deduplication_days: int | None = 30
     """How long a sender's message ID is remembered, or None for ever. Queued and dead-lettered IDs never expire."""
 
+    diagnostics: str = Level.WARNINGS.value
+    """What a letter keeps of its last attempt: "off", "warnings", or "full" for a longer log and the variables."""
     mask_keys: tuple[str, ...] = ()
     """Field names whose values are masked, in addition to the built-in names such as "password"."""
     mask_exempt_keys: tuple[str, ...] = ()
@@ -189,6 +192,8 @@ class QueueSettings:
             raise InvalidSetting("GENERATION", self.generation, "a non-empty build name")
         if isinstance(self.hold_outbox_types, str) or not all(isinstance(t, str) for t in self.hold_outbox_types):
             raise InvalidSetting("HOLD_OUTBOX_TYPES", self.hold_outbox_types, "a list of types or patterns")
+        if self.diagnostics not in Level:
+            raise InvalidSetting("DIAGNOSTICS", self.diagnostics, f"one of {', '.join(Level)}")
         _check_masking(self.mask_keys, self.mask_exempt_keys, self.mask_patterns)
         _check_routes(self.routes)
         if self.celery_queues is not None:

@@ -26,6 +26,7 @@ atexit.register(shutil.rmtree, JOURNAL_DIR, ignore_errors=True)
 QUEUES = {
     **STANDALONE_QUEUES,
     "JOURNAL_DIR": JOURNAL_DIR,
+    "DIAGNOSTICS": "warnings",  # The default, which the demo raises.
 }
 tuning.WAKEUP_DEBOUNCE_MS = 0  # Debouncing would carry state between tests.
 

@@ -50,7 +50,7 @@ from queues.admin.texts import HELP_TEXTS, LABELS
 from queues.db import fetch_distinct
 from queues.masking.text import mask_subject, mask_text
 
-LARGE_COLUMNS = ("envelope", "envelope_raw", "metadata", "source_row", "failure_detail", "error_text")
+LARGE_COLUMNS = ("envelope", "envelope_raw", "metadata", "source_row", "failure_detail", "error_text", "diagnostics")
 """Large columns that the admin never loads. The dashboard shows them, masked."""
 
 

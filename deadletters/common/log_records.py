@@ -19,11 +19,14 @@ is_own_logging: ContextVar[bool] = ContextVar("is_own_logging", default=False)
 class RecordFactory:
     """A log record factory that passes each record of level WARNING or above to the functions in `listeners`.
 
+    The functions in `all_levels_listeners` get every record, even one whose `levelno` is None.
+
     It wraps the previous factory, and returns that factory's records unchanged.
     """
 
     count: ClassVar[int] = 0
     listeners: ClassVar[list[Callable[[logging.LogRecord], None]]] = []
+    all_levels_listeners: ClassVar[list[Callable[[logging.LogRecord], None]]] = []
 
     def __init__(self, previous: Callable[..., logging.LogRecord]) -> None:
         self.previous = previous
@@ -43,11 +46,15 @@ class RecordFactory:
 
     def __call__(self, *args: Any, **kwargs: Any) -> logging.LogRecord:
         record = self.previous(*args, **kwargs)
+        if is_own_logging.get():
+            return record
+        listeners = self.all_levels_listeners
         # makeLogRecord(), which rebuilds the records of other processes, passes no level.
-        if (record.levelno or 0) >= logging.WARNING and not is_own_logging.get():
-            for listener in self.listeners:
-                with suppress(Exception):  # Such as RecursionError. A logging call must not raise.
-                    listener(record)
+        if (record.levelno or 0) >= logging.WARNING:
+            listeners = listeners + self.listeners
+        for listener in listeners:
+            with suppress(Exception):  # Such as RecursionError. A logging call must not raise.
+                listener(record)
         return record
 
     def __mro_entries__(self, _bases: tuple[Any, ...]) -> tuple[Any, ...]:

@@ -162,6 +162,15 @@ LETTER_WARNING = Shape(
     text=Masked(),
     waits_until=Time(null=True, help_text="When a warning of the class `wait` gets another class."),
 )
+LOG_LINE = Shape("LogLine", time=Time(), level=Text(), logger=Text(), message=Text())
+FRAME = Shape(
+    "Frame",
+    file=Text(),
+    line=Integer(),
+    function=Text(),
+    variables=JSONText(lambda frame: dump_json(frame.variables), help_text="The values that were stored, by name."),
+    types=JSONText(lambda frame: dump_json(frame.types), help_text="The type of each variable, by name."),
+)
 LETTER = Shape(
     "Letter",
     **_BASE_LETTER.fields,
@@ -175,6 +184,8 @@ LETTER = Shape(
     event_id=Id(null=True),
     event_version=Integer(null=True),
     error=Text("contents.error", null=True),
+    frames=List(Nested(FRAME), "contents.diagnostics.frames", help_text="The variables, innermost frame first."),
+    log=List(Nested(LOG_LINE), "contents.diagnostics.log", help_text="The log of the last attempt, oldest first."),
     warnings=List(Masked(), get_masked_warnings, help_text="Read these before recovering the letter."),
     warning_details=List(Nested(LETTER_WARNING), _get_warning_details),
     refusal=Masked(help_text="Why the last recovery could not be sent or run, or an empty string."),

@@ -167,6 +167,7 @@ def _serialize_failed(message: FailedMessage, load_secrets: Callable[[], Mapping
         "error_text": text,
         "summary": summary,
         "failure_detail": detail,
+        "diagnostics": failure.diagnostics.as_json() if failure else None,
         "cause": str(message.cause),
         "last_reported_error": message.last_reported,
         "attempts": message.attempts,

@@ -249,6 +249,7 @@ class DeadLetter(NamedRow):
         reopened_at: When an operator last reopened the letter although its work seemed to be done.
         error_class, error_code: The masked name of the exception and its code, by which policies match the letter. Each
             is "" if the error has none, and None until the error has been parsed.
+        diagnostics: The unmasked log and variables of the latest failure (see `Diagnostics`), or None.
     """
 
     dead_letter_id = models.UUIDField(primary_key=True)
@@ -311,6 +312,7 @@ class DeadLetter(NamedRow):
     reopened_at = models.DateTimeField(null=True, editable=False)
     error_class = models.TextField(null=True, editable=False)
     error_code = models.TextField(null=True, editable=False)
+    diagnostics = models.JSONField(null=True, editable=False)
 
     objects = DeadLetterQuerySet.as_manager()
 

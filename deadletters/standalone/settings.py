@@ -232,6 +232,7 @@ QUEUES = {
     "SERVICE": env.text("DEADLETTERS_SERVICE", "deadletters"),
     # Maps outbox destinations to transports. "inbox" is this project's own inbox, and "kombu" is a message broker.
     "ROUTES": ({"shop.warehouse": "inbox", "shop.*": "kombu"} if DEMO else {}) | env.json_object("DEADLETTERS_ROUTES"),
+    **({"DIAGNOSTICS": "full"} if DEMO else {}),
     **env.json_object("DEADLETTERS_QUEUES"),
 }
 
@@ -316,6 +317,15 @@ structlog.configure(
 logging.captureWarnings(True)
 
 
+class LogFormatter(structlog.stdlib.ProcessorFormatter):
+    """Sets `message` on a record, as Python's formatter does, so that a letter shows it instead of the whole line."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        if record.args:
+            record.message = record.getMessage()
+        return super().format(record)
+
+
 def filter_out_ticks(record: logging.LogRecord) -> bool:
     """Return False for the line that beat logs whenever it sends the frequent polling task, `queues.tick`.
 
@@ -347,7 +357,7 @@ LOGGING = {
     "disable_existing_loggers": False,
     "formatters": {
         "structlog": {
-            "()": structlog.stdlib.ProcessorFormatter,
+            "()": LogFormatter,
             "foreign_pre_chain": [*LOG_PROCESSORS, structlog.stdlib.ExtraAdder(FAILURE_LOG_FIELDS), mask_event],
             "processor": structlog.processors.JSONRenderer()
             if env.flag("DEADLETTERS_JSON_LOGS", default=False)

@@ -37,9 +37,10 @@ from deadletters.base.labels import (
     source_label,
 )
 from deadletters.base.source_permissions import has_permission
+from deadletters.common.diagnostics.stored import Diagnostics
 from deadletters.common.text import escape_controls
 from deadletters.conf import conf
-from deadletters.contents.errors.tracebacks import ChainedException, Relation, split_traceback
+from deadletters.contents.errors.tracebacks import ChainedException, Relation, place_frames, split_traceback
 from deadletters.letters.actions import BULK_ACTIONS, Action
 from deadletters.letters.descriptions import described, group_title
 from deadletters.live_queues.queries.usage import list_shown_queues
@@ -272,9 +273,12 @@ def shorten(text: str, limit: int) -> str:
 
 
 @register.filter
-def exception_chain(text: str | None) -> Sequence[ChainedException]:
-    """Mask an error text and split it into its chained exceptions."""
-    return split_traceback(escape_controls(masked(text)), conf().in_app_paths)
+def exception_chain(text: str | None, diagnostics: Diagnostics | None = None) -> Sequence[ChainedException]:
+    """Mask an error text and split it into its chained exceptions. `diagnostics` must be masked already."""
+    chain = split_traceback(escape_controls(masked(text)), conf().in_app_paths)
+    if diagnostics:
+        place_frames(chain, diagnostics.frames)
+    return chain
 
 
 _RELATION_LABELS = {

@@ -63,7 +63,9 @@ def name_and_value(finding: CommonAttribute) -> tuple[str, str]:
     if finding.field == "subject":
         subject_type, _, subject_id = finding.value.partition(":")
         return subject_type, subject_id
-    return finding.field.removeprefix("payload.").removeprefix("arguments."), finding.value
+    if finding.function:
+        return finding.field.split(".", 2)[-1], finding.value
+    return finding.field.removeprefix("payload.").removeprefix("arguments.").removeprefix("detail."), finding.value
 
 
 @register.filter

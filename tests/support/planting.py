@@ -10,6 +10,7 @@ secret shows which field it came from.
 import bz2
 import gzip
 import json
+import logging
 import lzma
 import pickle
 import re
@@ -17,7 +18,7 @@ import zlib
 from base64 import b64encode
 from collections.abc import Iterator
 from dataclasses import fields, replace
-from io import BytesIO
+from io import BytesIO, StringIO
 from typing import Any
 
 import msgpack
@@ -48,6 +49,10 @@ MARK = "zq7" * 4
 # encoding at each of the three possible byte alignments.
 _FORMS = [MARK[:6], MARK.encode().hex(), *(b64encode(MARK[start : start + 9].encode()).decode() for start in range(3))]
 _LEAK = re.compile("|".join(map(re.escape, _FORMS)), re.IGNORECASE)
+
+# The application's own log has the secrets, so its records must not reach the handlers that a test searches.
+_LOGGER = logging.Logger("planted")
+_LOGGER.addHandler(logging.StreamHandler(StringIO()))
 
 DECODERS = [{"content_type": "text/x-reversed", "decoder": f"{__name__}.decode_reversed"}]
 """A value for the DECODERS setting, with a custom decoder for JSON whose bytes are reversed."""
@@ -151,7 +156,10 @@ def iter_bodies() -> Iterator[tuple[bytes, str, dict[str, Any]]]:
 def plant_in_queues() -> None:
     """Plant secrets in the inbox, outbox and perspectives. Each gets a dead letter and a message awaiting a retry."""
 
-    def fail(_message: Any) -> None:
+    def fail(message: Any) -> None:
+        quoted, api_key = message.payload["pin"], f"{MARK}local"
+        url, document = build_url("local"), build_document("local")
+        _LOGGER.warning("%s and %s were rejected by %s for order %s", quoted, api_key, url, document["order"])
         raise build_error("handler")
 
     payload = build_document("payload")
@@ -170,7 +178,7 @@ def plant_in_queues() -> None:
     headers = {**build_document("received"), "ce-partitionkey": build_url("partition")}
     store_batch([IncomingMessage(body=MARK.encode(), headers=headers, content_type=build_url("content"))], "orders")
     # The outbox messages have no route. Make them fail at once instead of waiting for one.
-    with override_settings(QUEUES=settings.QUEUES | {"TRANSPORT_MAX_WAIT_SECONDS": 1e-6}):
+    with override_settings(QUEUES=settings.QUEUES | {"TRANSPORT_MAX_WAIT_SECONDS": 1e-6, "DIAGNOSTICS": "full"}):
         for source in SOURCES:
             drain(source)
 
@@ -222,6 +230,10 @@ def plant_in_remote_source() -> None:
         warnings=[build_url("workerwarning")],
     )
     record = failure(**build_record("remote"), worker=build_url("reporter"), warnings=[build_url("remotewarning")])
+    line = {name: build_url(f"log{name}") for name in ("level", "logger", "message")}
+    frame = {name: build_url(f"frame{name}") for name in ("file", "function")} | {"line": 1}
+    frame |= {"variables": build_document("variables"), "types": {"link": build_url("variabletype")}}
+    record["diagnostics"] = {"log": [{**line, "time": "2026-01-01T00:00:00Z"}], "frames": [frame]}
     assert worker.send(record) == ["stored"]
     recover(worker.fail(body=json.dumps(build_document("recovered"))).pk, "ann")
     [recovery] = worker.claim()

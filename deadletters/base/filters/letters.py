@@ -199,7 +199,7 @@ class LetterFilter(TimeRangeFilter):
     attribute: str = term(
         PatternField(
             # Matches `payload.country=CH`, or `!payload.country` for the letters that lack the field.
-            r"!(payload|arguments|header)[.\[][^=]+|(payload|arguments|header)[.\[=].+",
+            r"!(payload|arguments|header)[.\[][^=]+|(payload|arguments|header)[.\[=].+|(detail|variable)\..+=.+",
             label=_("Attribute"),
             help_text=_("Field of the payload, such as payload.country=CH"),
             error_messages={

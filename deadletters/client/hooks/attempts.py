@@ -61,6 +61,9 @@ from deadletters.client.messaging.messages import (
 )
 from deadletters.client.storage import journal
 from deadletters.common.argument_reprs import find_hiding_reprs
+from deadletters.common.diagnostics.attempt_log import create_log, current_log
+from deadletters.common.diagnostics.stored import Frame, Level
+from deadletters.common.diagnostics.variables import read_frames
 from deadletters.common.exceptions import is_terminal
 from deadletters.common.failures.chain import walk
 from deadletters.common.failures.failure import Failure, attribution
@@ -181,6 +184,8 @@ class Attempt:
             For example, Celery can fork a pool process while it handles a connection error. `sys.exception()` then
             returns that error for the whole life of the process.
         retry_at: If a recovered task has published a retry, the time when that retry is due.
+        diagnostics: The value of the option with that name.
+        frames: The variables of the task's failure, or None until they have been read.
     """
 
     task_name: str
@@ -200,6 +205,8 @@ class Attempt:
     encoded_body: tuple[str | bytes, str, str] | None = None
     earlier_error: BaseException | None = None
     retry_at: datetime | None = None
+    diagnostics: str = Level.OFF.value
+    frames: list[Frame] | None = None
 
     @contextmanager
     def observe(self) -> Iterator[None]:
@@ -210,9 +217,11 @@ class Attempt:
         keeps_warning = self.follows_delivery or self.recovery is not None
         errors = CaughtErrors(self.logged_reason, self.earlier_error, self.excluded_errors, keeps_warning, digests)
         previous_errors = current_errors.set(errors)
+        previous_log = current_log.set(create_log(self.diagnostics))
         try:
             yield
         finally:
+            current_log.reset(previous_log)
             current_errors.reset(previous_errors)
             _current.reset(previous)
 
@@ -357,6 +366,25 @@ def _retry_unless_terminal(retry: Callable[..., Any], /, *args: Any, **kwargs: A
 
 
 @log_hook_errors
+def _read_variables(sender: Task, task_id: str, **_: Any) -> None:
+    """Read the variables of a task that has raised an exception. Celery clears its frames after this signal."""
+    attempt = _get_attempt(sender, task_id)
+    if attempt and attempt.diagnostics == Level.FULL:
+        attempt.frames = read_frames(sys.exception())  # The signal may have only a picklable copy of the exception.
+
+
+def _add_diagnostics(attempt: Attempt, outcome: Outcome, error: BaseException | None) -> Outcome:
+    """Add the attempt's log and variables to its failure. `error` is read if no signal has reported the exception."""
+    log = current_log.get()
+    if log is None or outcome.failure is None:
+        return outcome
+    frames = attempt.frames
+    if frames is None and log.is_full and error is not None:
+        frames = read_frames(_find_first_error(error))
+    return replace(outcome, failure=log.attach(outcome.failure, frames or ()))
+
+
+@log_hook_errors
 def _record_outcome(task: Task, task_id: str, state: str | None, retval: Any, **_: Any) -> None:
     """Set `Attempt.outcome` when a task has ended, taking into account the errors that it logged or reported."""
     attempt = _get_attempt(task, task_id)
@@ -369,9 +397,11 @@ def _record_outcome(task: Task, task_id: str, state: str | None, retval: Any, **
         errors.task = None
         if (errors.has_logged or errors.chosen) and attempt.outcome.state in (states.SUCCESS, states.IGNORED):
             attempt.outcome = _find_caught_outcome(errors, attempt.outcome.state)
+            attempt.frames = errors.frames
         if errors.warning and attempt.outcome.state == states.SUCCESS:
             attempt.outcome = replace(attempt.outcome, logged_warning=errors.format_warning())
         errors.first = errors.chosen = errors.warning = None  # Their frames keep the task's variables alive.
+    attempt.outcome = _add_diagnostics(attempt, attempt.outcome, error if state in (None, states.SUCCESS) else retval)
     # This attempt or an earlier one has sent another task with the same name, which may do the work.
     if attempt.outcome.failure and RESENT_WARNING in attempt.retry_warnings:
         attempt.outcome = replace(attempt.outcome, warnings=(*attempt.outcome.warnings, RESENT_WARNING))
@@ -649,6 +679,7 @@ def _was_raised_in(error: BaseException, *functions: Callable[..., Any]) -> bool
 
 # A pool process that is spawned instead of forked imports this module when it receives its first task.
 signals.task_prerun.connect(_prepare_task)
+signals.task_failure.connect(_read_variables)
 signals.task_postrun.connect(_record_outcome)
 signals.task_internal_error.connect(_record_internal_error)
 signals.before_task_publish.connect(_pass_on_token)

@@ -242,6 +242,7 @@ class Parking:
                 continue
             # The worker that takes the record back has another clock, so the times are corrected here.
             copy = dict(self.dashboard.correct_time(record))
+            copy.pop("diagnostics", None)  # They can show more than the message, which the broker has seen already.
             # The application's own serializer may encrypt the arguments to keep them from the broker.
             if "decoded" in copy and copy.get("properties", {}).get("content_type") not in _PLAIN_TYPES:
                 del copy["decoded"]

@@ -48,6 +48,7 @@ from deadletters.client.storage.spool import Record, Spool, scan_records_before
 from deadletters.common import typed_json
 from deadletters.common.argument_reprs import find_hiding_reprs
 from deadletters.common.calls import describe_parameters
+from deadletters.common.diagnostics.stored import Level
 from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import CRASH_REASONS, SourceReason
 from deadletters.common.failures.warnings import WORKFLOW_SENT_WARNING, LetterWarning, WarningCode
@@ -92,6 +93,8 @@ class Options:
         logged_errors: Whether a task that logs an error and then returns gets a letter. Maps task name patterns to
             "all" (any logged error), "exceptions" (only errors logged with an exception) or "none" (the default). The
             first matching pattern decides.
+        diagnostics: What a letter keeps of the failed attempt: "off", "warnings" (those that the task has logged), or
+            "full" (a longer log, and the variables of the task's frames).
         shutdown_seconds: How long a worker that is shutting down keeps trying to send its spool.
         broker_aliases: Other addresses of the app's broker. Copy an address from the error of a recovery that was
             refused because of its broker.
@@ -106,6 +109,7 @@ class Options:
 
     exclude: Sequence[str | type[BaseException]] = ()
     logged_errors: Mapping[str, str] = field(default_factory=dict)
+    diagnostics: str = Level.WARNINGS.value
     shutdown_seconds: float = 25
     broker_aliases: Sequence[str] = ()
     max_spool_bytes: int = 2**30
@@ -119,6 +123,8 @@ class Options:
         self._check_exclude()
         logged_errors.check(self.logged_errors)
         self._check_broker_aliases()
+        if self.diagnostics not in Level:
+            raise ValueError(f"diagnostics must be one of {', '.join(Level)}.")
         if not isinstance(self.shutdown_seconds, int | float) or not 0 <= self.shutdown_seconds <= 3600:
             raise ValueError("shutdown_seconds must be a number from 0 to 3600.")
         if not isinstance(self.max_spool_bytes, int) or self.max_spool_bytes < 1:
@@ -322,6 +328,7 @@ class Capture:
             "properties": typed_json.encode({name: value for name, value in properties.items() if value is not None}),
             "error": failure.text,
             **(failure.structure() or {}),
+            "diagnostics": failure.diagnostics.as_json(),
             # "reason" is a broad category. It serves a dashboard that does not know the more exact "source_reason".
             "reason": int(reason.failure_reason),
             "source_reason": str(reason),

@@ -14,6 +14,7 @@ from itertools import chain, islice
 from types import FrameType, TracebackType
 from typing import TYPE_CHECKING, Any
 
+from deadletters.common.diagnostics.stored import Diagnostics
 from deadletters.common.failures.chain import walk
 from deadletters.common.failures.json_safe import SizeLimit, pairs_to_json_safe
 from deadletters.common.failures.tracebacks import HEADER, format_chain, format_summary
@@ -101,12 +102,16 @@ def limit_subjects(subjects: Iterable[Subject], limits: FailureLimits) -> tuple[
 
 @dataclass(frozen=True, kw_only=True)
 class Failure:
-    """The record of a failed attempt: its error message, traceback, subjects and diagnostic detail."""
+    """The record of a failed attempt: its error message, traceback, subjects and diagnostic detail.
+
+    `diagnostics` has the attempt's log and variables on their way to a letter. A hook's failure never has them.
+    """
 
     message: str
     trace: str = ""
     subjects: tuple[Subject, ...] = ()
     detail: Mapping[str, Any] = field(default_factory=dict)
+    diagnostics: Diagnostics = field(default=Diagnostics(), repr=False, compare=False)
 
     @property
     def text(self) -> str:

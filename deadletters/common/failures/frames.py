@@ -80,6 +80,12 @@ def find_application_path(frames: Sequence[tuple[str, str, str]]) -> str:
     return ""
 
 
+def get_package_path(file: str) -> str:
+    """Return the directory of the installed package that contains a file, or "" if there is none."""
+    package = _PACKAGE_PATH.match(file.replace("\\", "/"))
+    return file[: package.end()] if package else ""
+
+
 @lru_cache(maxsize=1_024)  # The failures of an outage have the same few files.
 def is_application_file(file: str, application_path: str = "") -> bool:
     """Return True if a file belongs to the application, and False if it belongs to a library.

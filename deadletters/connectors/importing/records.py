@@ -13,6 +13,7 @@ import re
 from base64 import b64decode, b64encode
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime
 from itertools import zip_longest
 from typing import Any, NamedTuple
@@ -21,6 +22,7 @@ from uuid import UUID
 from deadletters.client.messaging.messages import CELERY_FORMAT
 from deadletters.common import typed_json
 from deadletters.common.calls import get_parameters
+from deadletters.common.diagnostics.stored import Diagnostics
 from deadletters.common.failures.chain import SOFT_TIME_LIMIT
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import CRASH_REASONS, SOURCE_REASONS, TIME_LIMIT_REASONS, SourceReason
@@ -209,6 +211,8 @@ def _parse_failure(record: Mapping[str, Any]) -> ImportedMessage:
     has_payload = record.get("payload") is not None or ("payload" in record and not has_body)
     payload = dump_json(record["payload"]).encode() if has_payload else None
     message = read_message(values, payload)
+    if message["failure"] and record.get("diagnostics"):
+        message["failure"] = replace(message["failure"], diagnostics=Diagnostics.from_json(record["diagnostics"]))
     if values.get("source_reason") in CRASH_REASONS:
         # For a crash, this is when the delivery started. Read it again, because `read_message` checks no range.
         message["failed_at"] = _read_utc_time(values, "failed_at")

@@ -278,6 +278,7 @@ class RowBuilder:
             "source_reason": message.reason if isinstance(message.reason, SourceReason) else None,
             "error_text": failure.text if message.failure else None,
             "failure_detail": failure.structure(),
+            "diagnostics": message.failure.diagnostics.rewrite(mask_tokens).as_json() if message.failure else None,
             "fingerprint": fingerprint.value,
             "fingerprint_version": fingerprint.version,
             "error_class": fingerprint.error_class,

@@ -12,11 +12,12 @@ This module is only for display. Fingerprints use the parsers in `common.stack_t
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from itertools import groupby, pairwise
 from operator import itemgetter
 
+from deadletters.common.diagnostics.stored import Frame
 from deadletters.common.failures.frames import find_application_path, is_application_file
 from deadletters.common.stack_traces import java
 from deadletters.common.text import remove_colours
@@ -25,6 +26,7 @@ from deadletters.common.text import remove_colours
 _GROUP_MARGIN = re.compile(r"^ *(?:[|+] ?)+")
 # Python's `File "/app/shop.py", line 12, in charge`.
 _FRAME = re.compile(r'\s*File "(?P<file>[^"]+)", line (?P<line>\d+)(?:, in (?P<function>.+))?')
+_BEFORE_FRAME = re.compile(r'\n(?=  File ")')
 _COLOURED_FRAME = re.compile(r"File (?:\x1b|\\x1b)\[")
 # Node's "at f (/a.js:1:2)", .NET's "at F() in /a.cs:line 1", Ruby's "from /a.rb:1:in" and Go's "/a.go:1".
 _OTHER_FRAME = re.compile(
@@ -74,11 +76,12 @@ _SEPARATORS = {
 
 @dataclass(frozen=True, kw_only=True)
 class TracebackPart:
-    """Consecutive lines of one kind, and the number of frames in them."""
+    """Consecutive lines of one kind, and the number of frames in them. `last_frame` has that frame's variables."""
 
     kind: PartKind
     text: str
     frames: int = 0
+    last_frame: Frame | None = None
 
 
 @dataclass(kw_only=True)
@@ -157,6 +160,36 @@ def split_traceback(text: str, in_app_paths: Sequence[str] = ()) -> list[Chained
     # Show the text above the traceback at the start of the outermost exception.
     chain[0].parts[:0] = _split_message(lines[:start])
     return chain
+
+
+def place_frames(chain: Sequence[ChainedException], frames: Sequence[Frame]) -> None:
+    """End a part of the traceback after each of `frames`, so that a page can show the frame's variables there.
+
+    `frames` are innermost first. A frame that the traceback lacks, as after a cut, is added at the end.
+    """
+    unplaced = list(frames)
+    for exception in reversed(chain):
+        parts: list[TracebackPart] = []
+        for part in reversed(exception.parts):
+            parts[:0] = _split_at_frames(part, unplaced) if part.kind is PartKind.IN_APP and unplaced else [part]
+        exception.parts = parts
+    chain[-1].parts += [
+        TracebackPart(kind=PartKind.TEXT, text=frame.heading, last_frame=frame) for frame in reversed(unplaced)
+    ]
+
+
+def _split_at_frames(part: TracebackPart, unplaced: list[Frame]) -> list[TracebackPart]:
+    """Split consecutive frames of the application, and remove those that are found from `unplaced`."""
+    parts: list[TracebackPart] = []
+    for text in reversed(_BEFORE_FRAME.split(part.text)):
+        frame = next((frame for frame in unplaced if frame.heading == text.partition("\n")[0]), None)
+        if frame:
+            unplaced.remove(frame)
+        if frame or not parts:
+            parts.insert(0, TracebackPart(kind=part.kind, text=text, frames=1, last_frame=frame))
+        else:
+            parts[0] = replace(parts[0], text=f"{text}\n{parts[0].text}", frames=parts[0].frames + 1)
+    return parts
 
 
 def parse_application_frame(text: str, in_app_paths: Sequence[str] = ()) -> tuple[str, str] | None:

@@ -10,8 +10,10 @@ and sets `edited_version`. The original is then kept as version 1 in `DeadLetter
 Masking never raises: a part that cannot be processed is hidden, and `MaskedJSON.hidden_reason` says why.
 """
 
+import json
 import re
 from collections.abc import Callable, Iterator, Sequence, Set
+from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, replace
 from functools import cache
@@ -42,15 +44,17 @@ from django.utils.functional import cached_property
 from psycopg import errors
 
 from deadletters.common.calls import BUILD_SEPARATOR, HIDDEN, MAX_HIDDEN_LENGTH, MAX_PARAMETERS_LENGTH, UNREGISTERED
+from deadletters.common.diagnostics.stored import MAX_BYTES, Diagnostics
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.contents.payloads.decoders import describe_decoders
 from deadletters.contents.payloads.masked import MAX_PAYLOAD_BYTES, MAX_SEARCHED_BYTES, mask_payload
 from deadletters.models import DeadLetter, DeadLetterPayload
+from queues.masking.diagnostics import mask_diagnostics
 from queues.masking.documents import Masked, MaskedJSON, mask_json
 from queues.masking.quoted import UNKNOWN_SECRETS, Secrets, iter_texts
 from queues.masking.text import MASK, Budget, get_rules_version, mask_and_truncate
 
-VERSION = 7
+VERSION = 8
 """Increase this after changing the output of this module or `letters.search_index`, to rebuild the search index."""
 
 MAX_JSON_LENGTH = 1024 * 1024
@@ -80,7 +84,9 @@ _ERROR_HEADER = re.compile("error|exception|fault|fail|reason|stack|traceback", 
 _STREAM_KEY = re.compile(r"stream|key|MessageGroupId|.*partitionkey")
 """Matches the members of the metadata that name a stream: in the built-in queues, Kafka, SQS and CloudEvents."""
 
-CONTENT_COLUMNS = ("envelope", "envelope_raw", "metadata", "failure_detail", "source_row")
+CONTENT_COLUMNS = ("envelope", "envelope_raw", "metadata", "failure_detail", "diagnostics", "source_row")
+DIAGNOSTICS = Func("diagnostics", Value(2 * MAX_BYTES), function="deadletters_json_start", output_field=TextField())
+"""Selects the text for `parse_diagnostics`."""
 LETTER_PAYLOAD = Coalesce(KeyTransform("event_data", "envelope"), "envelope", output_field=JSONField())
 """Selects the jsonb payload: `envelope["event_data"]`, or the whole `envelope` if another client stored it so."""
 PARAMETERS = Coalesce(Left(KT("metadata__parameters"), MAX_PARAMETERS_LENGTH), Value(""), output_field=TextField())
@@ -219,13 +225,26 @@ class MaskedLetter:
         return {name: value for name, value in headers.value.items() if _ERROR_HEADER.search(name)}
 
     def list_detail_texts(self) -> list[str]:
-        """Return the keys and values in which `metadata` and `detail` hide the message's secrets."""
-        return [*iter_texts(self._error_headers), *iter_texts(mask_column(self._letter.detail_start).value)]
+        """Return the keys and values in which `metadata`, `detail` and `diagnostics` hide the message's secrets."""
+        texts = [*iter_texts(self._error_headers), *iter_texts(mask_column(self._letter.detail_start).value)]
+
+        def collect(text: str) -> str:
+            texts.append(text)
+            return text
+
+        mask_diagnostics(parse_diagnostics(self._letter.diagnostics_start), collect)
+        return texts
 
     @cached_property
     def detail(self) -> MaskedJSON:
         """The masked `failure_detail` column. Its "detail" member holds the data that the handler reported."""
         return mask_detail(self._letter.detail_start, self.secrets)
+
+    @cached_property
+    def diagnostics(self) -> Diagnostics:
+        """The masked log and variables of the latest failure."""
+        stored = parse_diagnostics(self._letter.diagnostics_start)
+        return stored and mask_diagnostics(stored, self.secrets.hide)
 
     @cached_property
     def error(self) -> str | None:
@@ -266,6 +285,7 @@ def with_contents(letters: QuerySet[DeadLetter], max_length: int = MAX_PAYLOAD_B
         parameters=LETTER_PARAMETERS,
         metadata_start=select_json(F("metadata"), json_length),
         detail_start=select_json(F("failure_detail"), json_length),
+        diagnostics_start=DIAGNOSTICS,
     )
 
 
@@ -427,6 +447,13 @@ def mask_detail(text: str | None, secrets: Secrets) -> MaskedJSON:
         # These keys are ours. They must stay, even if a large payload has the same words.
         return replace(detail, value={key: secrets.hide_in_json(part) for key, part in detail.value.items()})
     return replace(detail, value=secrets.hide_in_json(detail.value))
+
+
+def parse_diagnostics(text: str | None) -> Diagnostics:
+    """Return the unmasked log and variables that `DIAGNOSTICS` has selected. They are empty if the text is cut off."""
+    with suppress(ValueError, RecursionError):
+        return Diagnostics.from_json(json.loads(text or "null"))
+    return Diagnostics()
 
 
 def hide_in_stream_names(metadata: MaskedJSON, hide: Callable[[str], str]) -> MaskedJSON:

@@ -193,6 +193,7 @@ class Record(bodies.Report):
     message_format = CharField(required=False, help_text="`celery` for a Celery task.")
     warnings = ListField(child=CharField(), required=False)
     warning_codes = ListField(child=CharField(), required=False, help_text="The code of each of the `warnings`.")
+    diagnostics = serializers.JSONField(required=False, help_text="The `log` and the `frames` of the failed attempt.")
     digest = CharField(required=False, allow_null=True, help_text="The hash of a success's type, queue and body.")
     has_logged_problem = BooleanField(required=False)
     worker = CharField(required=False)

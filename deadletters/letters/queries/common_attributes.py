@@ -10,8 +10,12 @@ Each letter is described by a set of *attributes* (see `contents.payloads.attrib
 - `!payload.country`: The field is missing.
 
 A *finding* is an attribute that is significantly more frequent in the sample than in the baseline.
+
+A variable or a value of `attributed()` exists only where its code has run, so having one means nothing. Such a value is
+compared only with the letters that have the same field. A variable is never compared, and is reported if it is shared.
 """
 
+import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
@@ -22,7 +26,14 @@ from uuid import UUID
 from django.db.models import Q, QuerySet
 
 from deadletters.base.filters import LetterFilter
-from deadletters.contents.payloads.attributes import MAX_ATTRIBUTE_LENGTH, MISSING, ROOTS
+from deadletters.contents.payloads.attributes import (
+    DETAIL,
+    IN_STATEMENT,
+    MAX_ATTRIBUTE_LENGTH,
+    MISSING,
+    ROOTS,
+    VARIABLE,
+)
 from deadletters.contents.payloads.celery_tasks import PROTOCOL_HEADERS
 from deadletters.letters.queries import listing
 from deadletters.letters.search_index import get_current_entries
@@ -36,6 +47,7 @@ MIN_BASELINE_SIZE = 10
 SCAN_LIMIT = 2_000
 """The number of newest letters from which a sample or a baseline is drawn."""
 MAX_FINDINGS = 5
+MIN_VISIBLE = 3
 
 SIGNIFICANCE = 0.001
 """The accepted probability that a comparison reports a finding that is due to chance alone."""
@@ -43,6 +55,8 @@ MIN_EFFECT = 0.2
 """The smallest `CommonAttribute.effect` that is reported."""
 MIN_SHARED = 0.9
 """The fraction of the sample that must have a value for it to be listed in `AttributeComparison.shared`."""
+
+_NESTING = re.compile(r"[.\[]")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -71,6 +85,16 @@ class CommonAttribute:
     @property
     def is_missing(self) -> bool:
         return self.attribute.startswith(MISSING)
+
+    @property
+    def function(self) -> str:
+        """The function that has the variable, or "" if the attribute is not a variable."""
+        return self.field.split(".")[1] if self.field.startswith(VARIABLE) else ""
+
+    @property
+    def variable_depth(self) -> int:
+        """1 for a variable, more for its members, and 0 for any other attribute."""
+        return len(_NESTING.findall(self.field)) - 1 if self.function else 0
 
     @property
     def share(self) -> float:
@@ -116,6 +140,7 @@ class AttributeComparison:
         is_partial: The sample does not have every matching letter.
         skipped: The number of letters left out of the sample because they are too large or not indexed yet.
         is_same_type: True if the baseline letters have `message_type` too. False if they have other types.
+        statement: The variables of the failing statement that have one value in nearly all sampled letters.
         findings: The attributes that are significantly more frequent in the sample, largest difference first.
         shared: Values that nearly all sampled letters have, but that could not be tested, because too few baseline
             letters have the field.
@@ -128,12 +153,22 @@ class AttributeComparison:
     skipped: int = 0
     baseline_size: int = 0
     is_same_type: bool = False
+    statement: Sequence[CommonAttribute] = ()
     findings: Sequence[CommonAttribute] = ()
     shared: Sequence[CommonAttribute] = ()
 
     @property
     def is_too_small(self) -> bool:
         return self.sample_size < MIN_SAMPLE_SIZE
+
+    @property
+    def visible(self) -> list[CommonAttribute]:
+        """The attributes that a page shows at once. The failing statement cannot push out the strongest finding."""
+        return [*self.statement, *self.findings, *self.shared][: max(MIN_VISIBLE, len(self.statement) + 1)]
+
+    @property
+    def collapsed(self) -> list[CommonAttribute]:
+        return [*self.statement, *self.findings, *self.shared][len(self.visible) :]
 
 
 def get_report(filters: LetterFilter, *, now: datetime) -> AttributeComparison:
@@ -175,6 +210,11 @@ def get_report(filters: LetterFilter, *, now: datetime) -> AttributeComparison:
             baseline = []
 
     findings, shared = compare(sample, baseline, is_same_type=is_same_type)
+    in_statement = {
+        attribute for attributes in sample for attribute in attributes if attribute.startswith(IN_STATEMENT)
+    }
+    statement = [row for row in shared if _get_statement_attribute(row) in in_statement]
+    shared = [row for row in shared if row not in statement]
     if "header.task" in sample[0]:
         # These are Celery tasks, which all have Celery's own headers and many null values. Neither is a clue.
         protocol = {f"header.{name}" for name in PROTOCOL_HEADERS}
@@ -182,7 +222,16 @@ def get_report(filters: LetterFilter, *, now: datetime) -> AttributeComparison:
     # Drop the attributes that the filter itself asks for, because every matching letter has them.
     findings = [row for row in findings if not _is_in_filter(row, filters)][:MAX_FINDINGS]
     shared = [row for row in shared if not _is_in_filter(row, filters)][:MAX_FINDINGS]
-    return replace(report, baseline_size=len(baseline), is_same_type=is_same_type, findings=findings, shared=shared)
+    statement = [row for row in statement if not _is_in_filter(row, filters)][:MAX_FINDINGS]
+    report = replace(report, baseline_size=len(baseline), is_same_type=is_same_type)
+    return replace(report, statement=statement, findings=findings, shared=shared)
+
+
+def _get_statement_attribute(attribute: CommonAttribute) -> str:
+    """Return `statement.charge.order` for `variable.charge.order.items[]=A1`, and "" if it is not a variable."""
+    if not attribute.function:
+        return ""
+    return IN_STATEMENT + ".".join(_NESTING.split(attribute.field)[1:3])
 
 
 def _is_in_filter(attribute: CommonAttribute, filters: LetterFilter) -> bool:
@@ -212,11 +261,13 @@ def compare(
     for attribute, count in counts.items():
         field = attribute.partition("=")[0]
         has_value = "=" in attribute
-        # Whether a field is present is compared only within one message type, and never for builds and subjects.
-        if not has_value and (not is_same_type or field in ("build", "subject")):
+        # Whether a field is present is compared only within one message type.
+        if not has_value and not (is_same_type and _is_in_message(field)):
             continue
-        # With other message types, compare only with the baseline letters that have this field.
-        baseline_total = len(baseline) if is_same_type else baseline_counts[field]
+        # With other message types, compare only with the baseline letters that have this field. No letter has the bare
+        # name of a variable.
+        is_comparable = is_same_type and not field.startswith((DETAIL, VARIABLE))
+        baseline_total = len(baseline) if is_comparable else baseline_counts[field]
         finding = CommonAttribute(attribute=attribute, count=count, total=len(sample))
         if baseline_total < MIN_BASELINE_SIZE:
             # The baseline is too small for a test. Report the attribute only if nearly the whole sample has it.
@@ -231,8 +282,12 @@ def compare(
     findings = [finding for finding in tested if finding.effect >= MIN_EFFECT and finding.get_p_value() < threshold]
     # On a tie, the more informative attribute comes first: `a=1` before `a`, and `!address` before `!address.city`.
     findings.sort(key=lambda row: (-row.effect, not row.value, len(row.field), row.attribute))
-    shared.sort(key=lambda row: (-row.count, row.field == "build", row.attribute))
+    shared.sort(key=lambda row: (-row.count, row.field == "build", row.variable_depth, row.attribute))
     return _prefer_subjects(_prefer_arguments(findings)), _prefer_subjects(_prefer_arguments(shared))
+
+
+def _is_in_message(field: str) -> bool:
+    return field not in ("build", "subject") and not field.startswith((DETAIL, VARIABLE, IN_STATEMENT))
 
 
 def _count_attributes(
@@ -246,7 +301,7 @@ def _count_attributes(
     counts = Counter(attribute for attributes in sample for attribute in attributes)
     baseline_counts = Counter(attribute for attributes in baseline for attribute in attributes)
     if is_same_type:
-        fields = [name for name in baseline_counts if "=" not in name and name not in ("build", "subject")]
+        fields = [name for name in baseline_counts if "=" not in name and _is_in_message(name)]
         for field in fields:
             counts[MISSING + field] = len(sample) - counts[field]
             baseline_counts[MISSING + field] = len(baseline) - baseline_counts[field]
@@ -256,7 +311,11 @@ def _count_attributes(
 def _prefer_subjects(findings: list[CommonAttribute]) -> list[CommonAttribute]:
     """Remove a finding such as `payload.country=NO` if `subject=country:NO` is found in as many letters."""
     subjects = {(row.value.partition(":")[2], row.count) for row in findings if row.field == "subject"}
-    return [row for row in findings if row.field in ("subject", "build") or (row.value, row.count) not in subjects]
+    return [
+        row
+        for row in findings
+        if row.field in ("subject", "build") or row.function or (row.value, row.count) not in subjects
+    ]
 
 
 def _prefer_arguments(findings: list[CommonAttribute]) -> list[CommonAttribute]:

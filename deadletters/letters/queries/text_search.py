@@ -1,7 +1,8 @@
 """Filter letters by a free-text search term.
 
-The search reads `LetterSearchEntry.text`, which has a letter's masked error lines, its message type and the identifiers
-in its headers, such as trace IDs. `letters.search_index` builds that text, and a trigram index covers it.
+The search reads `LetterSearchEntry.text`, which has a letter's masked error lines, its message type, the values of its
+variables and detail, and the identifiers in its headers, such as trace IDs. `letters.search_index` builds that text,
+and a trigram index covers it.
 """
 
 import re

@@ -15,7 +15,13 @@ from deadletters.base.exceptions import field_error
 from deadletters.common.json_text import dump_json
 from deadletters.common.text import escape_controls, excerpt_ends, truncate
 from deadletters.contents.payloads.hexdump import hexdump
-from deadletters.contents.payloads.letters import MAX_FIELD_LENGTH, mask_letter, select_json
+from deadletters.contents.payloads.letters import (
+    DIAGNOSTICS,
+    MAX_FIELD_LENGTH,
+    mask_letter,
+    parse_diagnostics,
+    select_json,
+)
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries import versions
 from deadletters.letters.queries.detail import get_letter
@@ -48,6 +54,7 @@ def reveal_value(*, dead_letter_id: UUID, user: Any, field: str, reason: str) ->
             - "header:/<name>": a header.
             - "detail:<JSON pointer>": a value in the letter's `failure_detail`.
             - "error": the error text.
+            - "diagnostics": the log and the variables.
             - "occurrence:<number>": the errors and the detail of one of the letter's failures.
             - "bytes": the start of the raw payload, as a hex dump.
         reason: A required comment for the audit log.
@@ -74,6 +81,9 @@ def _read_value(letter: DeadLetter, field: str) -> RevealedValue:
     if field == "error":
         error = DeadLetter.objects.values_list("error_text", flat=True).get(pk=letter.pk)
         return RevealedValue(field="the error", text=excerpt_ends(error or "", MAX_FIELD_LENGTH))
+
+    if field == "diagnostics":
+        return _read_diagnostics(letter)
 
     kind, _colon, pointer = field.partition(":")
     if kind == "occurrence":
@@ -108,3 +118,13 @@ def _read_occurrence(letter: DeadLetter, number: str) -> RevealedValue:
         raise field_error("field", _("does not exist"), code="not_found")
     text = "\n\n".join(excerpt_ends(part, MAX_FIELD_LENGTH) for part in texts if part and part != "{}")
     return RevealedValue(field=f"the errors of occurrence {int(number)}", text=text)
+
+
+def _read_diagnostics(letter: DeadLetter) -> RevealedValue:
+    stored = parse_diagnostics(DeadLetter.objects.values_list(DIAGNOSTICS, flat=True).get(pk=letter.pk))
+    lines = []
+    for frame in stored.frames:
+        lines.append(frame.heading.strip())
+        lines += [f"  {name} = {text}" for name, _type, text in frame.list_variables() if text]
+    lines += [f"{line.level} {line.logger}: {line.message}" for line in stored.log]
+    return RevealedValue(field="the log and the variables", text="\n".join(lines))

@@ -35,7 +35,9 @@ from deadletters.base.fields import parse_iso_time
 from deadletters.base.filters import LetterFilter
 from deadletters.base.labels import display_name
 from deadletters.common.calls import read_arguments
+from deadletters.common.failures.tracebacks import HEADER
 from deadletters.connectors import destinations
+from deadletters.connectors.importing.sightings import Side
 from deadletters.contents.errors.error_lines import mask_error_line
 from deadletters.contents.payloads.letters import MaskedLetter, mask_letter
 from deadletters.groups.queries import counts, filter_objects
@@ -57,6 +59,7 @@ from deadletters.web.common.params import allow_params, check_timestamp
 from deadletters.web.common.polling import skip_unchanged
 from deadletters.web.letters.action_forms import DownloadForm, RecoverForm, RevealForm, TriageActionForm
 from deadletters.web.letters.replay import get_replay_hint
+from queues.core.sources import INBOX, PERSPECTIVES
 from queues.masking.documents import MaskedJSON
 from queues.masking.text import MASK, mask_text
 
@@ -267,6 +270,9 @@ def get_reveal_choices(contents: MaskedLetter, occurrences: Sequence[Occurrence]
     if MASK in (contents.error or ""):
         choices.append(("error", _("The error")))
 
+    if MASK in repr(contents.diagnostics):
+        choices.append(("diagnostics", _("The log and the variables")))
+
     for pointer in _list_secret_pointers(contents.detail):
         label = _("Failure %(name)s") % {"name": display_name(pointer)}
         choices.append((f"detail:{pointer}", label))
@@ -345,10 +351,19 @@ def _get_failure_context(
         "latest": next(iter(occurrences), None),
         "headline": mask_error_line(error_text),
         "is_one_line_error": "\n" not in error_text.strip(),
+        "could_have_variables": _could_have_variables(letter) and not contents.diagnostics.frames,
         "task": task,
         "builds": builds,
         "attempts": count_attempts(letter, occurrences, retries=task.retries if task else 0),
     }
+
+
+def _could_have_variables(letter: DeadLetter) -> bool:
+    """Return True if the letter has the traceback of a handler, or of a task that a worker has reported."""
+    is_observed = letter.source_table in (INBOX, PERSPECTIVES) or bool(
+        letter.origin and letter.origin.get("side") == Side.WORKER
+    )
+    return is_observed and HEADER in (letter.error_text or "")
 
 
 def _get_actions_context(

@@ -13,6 +13,7 @@ from django.db import connections
 from django.utils import timezone
 
 from deadletters.client.messaging.messages import restart_task
+from deadletters.common.diagnostics.stored import Diagnostics, LogLine
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.connectors import Batch, SourceKind
 from deadletters.connectors.importing.evidence import SUCCESS_WARNING
@@ -74,6 +75,15 @@ def test_workers_reason_replaces_that_of_the_broker(order):
 
     letter = own(DeadLetter).get()
     assert letter.source_reason == letter.occurrences.get().source_reason == "task_rejected"
+
+
+@ORDERS
+def test_workers_log_reaches_the_letter(order):
+    diagnostics = Diagnostics(log=[LogLine(timezone.now(), "WARNING", "shop", "Odd price")])
+    for side in order:
+        report(side, **{"failure": Failure(message="ValueError", diagnostics=diagnostics)} if side == "worker" else {})
+
+    assert own(DeadLetter).get().diagnostics == diagnostics.as_json()
 
 
 @ORDERS

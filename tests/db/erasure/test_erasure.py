@@ -330,6 +330,18 @@ def test_run_loses_its_patch_with_its_last_letter(lead):
     assert [NAME in RecoveryRun.objects.get(pk=run_id).patch for run_id in run_ids] == [False, True]
 
 
+@pytest.mark.parametrize(
+    ("subject_id", "diagnostics"),
+    [(EMAIL, {"log": [{"message": f"No mail to {EMAIL}"}]}), ("42", {"frames": [{"variables": {"customer_id": 42}}]})],
+)
+def test_letter_whose_log_or_variables_mention_the_subject_is_reported(lead, subject_id, diagnostics):
+    letter = create_letter(diagnostics=diagnostics)
+
+    report = erase(lead, subject_id=subject_id)
+
+    assert [kept.letters for kept in report.kept if kept.code == "other_letters"] == [[str(letter.pk)]]
+
+
 def test_group_of_another_letter_loses_the_id_but_the_letter_is_kept(lead):
     create_letter(error=f"KeyError: {EMAIL}")
     periodic_work.roll_up_counts()

@@ -159,7 +159,7 @@ def test_archive_restores_every_row_exactly(archive_dir, sql):
 
     payload = '{"amount": 0.10000000000000000001, "text": "a\\nb \u2028"}'
     letter = create_old_letter(payload=payload, envelope_raw=b"\x00\xff", subjects=[("order", "7")])
-    create_old_letter(metadata="null", subjects=[("order", "7")])
+    create_old_letter(metadata="null", subjects=[("order", "7")], diagnostics={"log": [{"message": "Odd price"}]})
     DeadLetterPayload.objects.create(dead_letter=letter, version=1, envelope="{}", message_id=letter.source_id)
     Note.objects.create(dead_letter=letter, text="On the letter", author="ann")
     Note.objects.create(subject_key=letter.subjects.get().subject_key, text="On the order", author="ann")

@@ -572,6 +572,17 @@ def test_arguments_that_a_serializer_keeps_from_the_broker_are_not_parked_in_pla
     assert ("Ann Smith" in json.dumps(record)) == is_parked
 
 
+def test_log_and_variables_stay_in_the_spool_and_are_not_parked(start):
+    worker = start()
+    worker.add(diagnostics={"log": [{"message": "Ann Smith"}]})
+
+    worker.parking.park()
+
+    assert "Ann Smith" not in json.dumps(worker.read_parked())
+    assert len(worker.read_parked()) == 1
+    assert "Ann Smith" in json.dumps(list(worker.parking.spool.read_unsent()))
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("warns", [True, False])
 def test_worker_whose_broker_refuses_the_queue_uses_its_spool_alone(start, sqs_url, warns):

@@ -112,7 +112,7 @@ BEGIN
         SELECT DISTINCT ON (m.source_id)
                m.source_id, m.failure_reason, m.source_reason, m.last_reported_error, m.fingerprint, m.fingerprint_version,
                coalesce(m.cause, 'operator') AS cause, coalesce(m.attempts, w.attempts) AS attempts, m.error_class, m.error_code,
-               m.is_held IS TRUE AS is_held,
+               m.is_held IS TRUE AS is_held, m.diagnostics,
                CASE WHEN m.is_unordered AND w.stream_id IS NOT NULL THEN '{"is_unordered": true}' ELSE '{}' END::jsonb
                || CASE WHEN m.is_coalescing THEN '{"is_coalescing": true}' ELSE '{}' END::jsonb AS marks,
                CASE WHEN m.include_stored_error THEN deadletters_join_errors(m.error_text, w.error)
@@ -132,7 +132,7 @@ BEGIN
                dead_letter_id uuid, source_id uuid, failure_reason integer, error_text text, failure_detail jsonb,
                cause text, last_reported_error text, attempts integer, fingerprint text, fingerprint_version smallint,
                include_stored_error boolean, source_reason text, error_class text, error_code text, is_held boolean,
-               is_unordered boolean, is_coalescing boolean)
+               is_unordered boolean, is_coalescing boolean, diagnostics jsonb)
          CROSS JOIN LATERAL (
                SELECT g.*, {{message_type}} AS letter_type FROM {{work}} g{{from_event}}
                 WHERE g.{{id}} = m.source_id LIMIT 1) w
@@ -168,13 +168,13 @@ BEGIN
     INSERT INTO wh_dead_letters (
            dead_letter_id, source_table, source_id, original_id, stream_id, message_type, destination, perspective_name,
            envelope, metadata, envelope_raw, envelope_bytes, source_row, cycle, delays_when_dlq,
-           failure_reason, error_text, error_line, failure_detail, cause, attempts_when_dlq,
+           failure_reason, error_text, error_line, failure_detail, diagnostics, cause, attempts_when_dlq,
            error_fingerprint, error_fingerprint_version, dead_lettered_at, first_dead_lettered_at, dead_lettered_by,
            generation, source_reason, next_recovery_at, error_class, error_code, recovery_status, operator_disposition)
     SELECT m.dead_letter_id, '{{work}}', CASE WHEN m.is_id_taken THEN gen_random_uuid() ELSE m.source_id END,
            CASE WHEN m.is_id_taken THEN m.source_id END, g.stream_id, {{message_type}}, {{destination}}, {{perspective_name}},
            {{envelope}}, {{metadata}}, {{envelope_raw}}, g.envelope_bytes, {{snapshot}} || m.marks, g.cycle, g.delays,
-           m.failure_reason, m.error_text, deadletters_error_line(m.error_text), m.failure_detail, m.cause, m.attempts,
+           m.failure_reason, m.error_text, deadletters_error_line(m.error_text), m.failure_detail, m.diagnostics, m.cause, m.attempts,
            m.fingerprint, m.fingerprint_version, p_now, p_now, p_instance_id,
            p_generation, m.source_reason, CASE WHEN NOT m.is_held THEN (v_due_times ->> m.dead_letter_id::text)::timestamptz END,
            m.error_class, m.error_code, CASE WHEN m.is_held THEN {{RecoveryStatus.HELD}} ELSE {{RecoveryStatus.PENDING}} END,
@@ -182,7 +182,7 @@ BEGIN
       FROM jsonb_to_recordset(p_moves) AS m(
            dead_letter_id uuid, is_new boolean, is_id_taken boolean, source_id uuid, failure_reason integer, error_text text,
            failure_detail jsonb, cause text, attempts integer, fingerprint text, fingerprint_version smallint,
-           source_reason text, error_class text, error_code text, is_held boolean, marks jsonb)
+           source_reason text, error_class text, error_code text, is_held boolean, marks jsonb, diagnostics jsonb)
      CROSS JOIN LATERAL (SELECT * FROM {{work}} w WHERE w.{{id}} = m.source_id LIMIT 1) g{{from_event}}
      WHERE m.is_new;
 END $$;
@@ -213,7 +213,7 @@ BEGIN
                       || CASE WHEN g.recovery_item_id IS NULL THEN '{}'
                               ELSE jsonb_build_object('max_attempts', l.source_row -> 'max_attempts') END),
            failure_reason = m.failure_reason, error_text = m.error_text, error_line = deadletters_error_line(m.error_text),
-           source_reason = m.source_reason, error_class = m.error_class, error_code = m.error_code,
+           source_reason = m.source_reason, error_class = m.error_class, error_code = m.error_code, diagnostics = m.diagnostics,
            failure_detail = m.failure_detail, cause = m.cause, attempts_when_dlq = m.attempts, delays_when_dlq = g.delays,
            error_fingerprint = m.fingerprint, error_fingerprint_version = m.fingerprint_version,
            fingerprint_checked_at = NULL, cycle = g.cycle, dead_lettered_by = p_instance_id,
@@ -223,7 +223,7 @@ BEGIN
                SELECT * FROM deadletters_get_state_after_failure(l.recovery_status, l.hold_reason, m.source_reason)),
            last_event = 'fail', recovered_at = NULL, next_recovery_at = NULL
       FROM jsonb_to_recordset(p_moves) AS m(
-           dead_letter_id uuid, source_id uuid, failure_reason integer, error_text text, failure_detail jsonb,
+           dead_letter_id uuid, source_id uuid, failure_reason integer, error_text text, failure_detail jsonb, diagnostics jsonb,
            cause text, attempts integer, fingerprint text, fingerprint_version smallint,
            source_reason text, error_class text, error_code text, marks jsonb)
      CROSS JOIN LATERAL (SELECT * FROM {{work}} w WHERE w.{{id}} = m.source_id LIMIT 1) g{{from_event}}
@@ -286,7 +286,7 @@ END $$;
 --
 -- p_moves: array of objects with these keys:
 --     source_id, failure_reason, error_text, failure_detail, cause, last_reported_error, fingerprint,
---     fingerprint_version, source_reason, error_class, error_code: the message and its failure.
+--     fingerprint_version, source_reason, error_class, error_code, diagnostics: the message and its failure.
 --     summary: the error without its traceback. Used only as the text of a refusal, in step 2.
 --     dead_letter_id: the id for a new letter. Another is generated if it is in use.
 --     attempts: the total number of attempts. Defaults to the message's `attempts` column.

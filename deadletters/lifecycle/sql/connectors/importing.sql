@@ -191,19 +191,19 @@ BEGIN
                event_data text, decoded text, metadata jsonb, origin jsonb, item_id uuid, recovered_number integer,
                failure_reason integer, error_text text, failure_detail jsonb, failed_at timestamptz, attempts integer,
                generation text, fingerprint text, fingerprint_version smallint, source_reason text,
-               warnings jsonb, reported_at timestamptz, is_dequeued boolean, token_id bigint, error_class text, error_code text
-               ), unnest(p_bodies)) AS m(
+               warnings jsonb, reported_at timestamptz, is_dequeued boolean, token_id bigint, error_class text, error_code text,
+               diagnostics jsonb), unnest(p_bodies)) AS m(
                dead_letter_id, source_id, import_key, is_new, token_cycle, keeps_message, message_type,
                destination, stream_id, event_data, decoded, metadata, origin, item_id, recovered_number, failure_reason,
                error_text, failure_detail, failed_at, attempts, generation, fingerprint, fingerprint_version, source_reason,
-               warnings, reported_at, is_dequeued, token_id, error_class, error_code, body)
+               warnings, reported_at, is_dequeued, token_id, error_class, error_code, diagnostics, body)
     ), created AS (
         INSERT INTO wh_dead_letters (
                dead_letter_id, source_table, source_id, stream_id, message_type, destination, envelope, metadata,
                envelope_raw, envelope_bytes, origin, failure_reason, error_text, error_line, failure_detail, cause,
                attempts_when_dlq, delays_when_dlq, dead_lettered_at, first_dead_lettered_at, generation,
                error_fingerprint, error_fingerprint_version, source_reason, recovery_attempts, next_recovery_at,
-               warnings, last_failed_at, dequeued_at, error_class, error_code)
+               warnings, last_failed_at, dequeued_at, error_class, error_code, diagnostics)
         SELECT m.dead_letter_id, p_connector, m.source_id, m.stream_id, m.message_type, m.destination,
                deadletters_set_decoded(jsonb_build_object('event_data', m.event_data::jsonb), m.decoded),
                m.metadata, m.body, octet_length(m.body), m.origin || m.stamp, m.failure_reason, m.error_text,
@@ -214,7 +214,7 @@ BEGIN
                -- deadletters_record_failures computes the time.
                CASE WHEN m.sends = 0 THEN (v_due_times ->> m.dead_letter_id::text)::timestamptz END,
                CASE WHEN m.warnings IS NOT NULL THEN deadletters_merge_warnings(NULL, m.warnings, p_now) END,
-               coalesce(m.reported_at, p_now), m.dequeued_at, m.error_class, m.error_code
+               coalesce(m.reported_at, p_now), m.dequeued_at, m.error_class, m.error_code, m.diagnostics
           FROM messages m
          WHERE m.is_new
     ), reopened AS (
@@ -241,7 +241,7 @@ BEGIN
                                   ELSE coalesce(m.destination, l.destination) END,
                failure_reason = m.failure_reason, source_reason = m.source_reason, error_text = m.error_text,
                error_line = deadletters_error_line(m.error_text), error_class = m.error_class, error_code = m.error_code,
-               failure_detail = m.failure_detail,
+               failure_detail = m.failure_detail, diagnostics = m.diagnostics,
                cause = 'imported', attempts_when_dlq = m.attempts, delays_when_dlq = 0, generation = m.generation,
                -- Use p_now if the reported time is too old to be this failure's, as RabbitMQ's can be.
                dead_lettered_at = CASE WHEN m.dead_lettered_at > greatest(l.dead_lettered_at, l.last_recovery_at)
@@ -325,7 +325,7 @@ BEGIN
         SELECT * FROM jsonb_to_recordset(v_errors) AS r(
                dead_letter_id uuid, number integer, failure_reason integer, source_reason text, error_text text,
                failure_detail jsonb, attempts integer, generation text, fingerprint text, fingerprint_version smallint,
-               error_class text, error_code text)
+               error_class text, error_code text, diagnostics jsonb)
     ), occurrences AS (
         UPDATE deadletters_occurrences o
            SET failure_reason = r.failure_reason, error_text = r.error_text, failure_detail = r.failure_detail,
@@ -339,7 +339,7 @@ BEGIN
        SET failure_reason = r.failure_reason, error_text = r.error_text, error_line = deadletters_error_line(r.error_text),
            failure_detail = r.failure_detail, attempts_when_dlq = r.attempts, generation = r.generation,
            error_fingerprint = r.fingerprint, error_fingerprint_version = r.fingerprint_version,
-           source_reason = r.source_reason, error_class = r.error_class, error_code = r.error_code
+           source_reason = r.source_reason, error_class = r.error_class, error_code = r.error_code, diagnostics = r.diagnostics
       FROM errors r
      WHERE l.dead_letter_id = ANY (v_ids) AND l.dead_letter_id = r.dead_letter_id AND l.occurrence_count = r.number;
     PERFORM deadletters_write_subjects(v_errors);

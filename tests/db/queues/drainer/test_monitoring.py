@@ -25,6 +25,7 @@ from queues.logs import get_logger
 from queues.models import InboxMessage
 from queues.store.controls import run_now
 from tests.support.draining import drain
+from tests.support.prices import parse_price
 from tests.support.sources import DESTINATION, TYPE, always_fail
 from tests.support.threads import drain_threaded
 
@@ -32,8 +33,8 @@ pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("handlers")]
 
 
 @pytest.fixture
-def events():
-    """Initialise Sentry, and return the events that it sends."""
+def events(request):
+    """Initialise Sentry, and return the events that it sends. An indirect parameter has further options."""
     sent = []
 
     class Capture(sentry_sdk.Transport):
@@ -42,7 +43,7 @@ def events():
 
     # The other integrations would patch Django and Celery for the rest of the session.
     options = {"default_integrations": False, "integrations": [LoggingIntegration()], "attach_stacktrace": True}
-    sentry_sdk.init("http://key@127.0.0.1/1", transport=Capture, **options)
+    sentry_sdk.init("http://key@127.0.0.1/1", transport=Capture, **options | getattr(request, "param", {}))
     yield sent
     sentry_sdk.get_client().close()
     sentry_sdk.Scope.get_global_scope().set_client(None)
@@ -100,6 +101,43 @@ def test_reports_have_no_secret_payload_or_locals(work, get_records, events, cap
     assert password not in output
     assert address not in output
     assert '"vars"' not in output
+
+
+def drop_breadcrumb(_crumb, _hint):
+    return None
+
+
+@pytest.mark.parametrize(
+    ("level", "events", "names", "has_breadcrumb"),
+    [
+        ("full", {}, {"message", "raw", "quoted"}, True),
+        ("warnings", {}, set(), False),
+        ("full", {"data_collection": {"stack_frame_variables": False}}, set(), True),
+        ("full", {"data_collection": {"stack_frame_variables": {"mode": "allowlist", "terms": ["RA"]}}}, {"raw"}, True),
+        ("full", {"max_breadcrumbs": 0}, {"message", "raw", "quoted"}, False),
+        ("full", {"before_breadcrumb": drop_breadcrumb}, {"message", "raw", "quoted"}, False),
+    ],
+    indirect=["events"],
+)
+def test_event_has_the_masked_variables_and_log_that_the_sdk_allows(configure, level, events, names, has_breadcrumb):
+    configure(DIAGNOSTICS=level)
+    password = secrets.token_hex(6)
+
+    @handles(TYPE, max_attempts=1)
+    def parse(message):
+        sentry_sdk.add_breadcrumb(message="not from the log")
+        parse_price(message)
+
+    send(TYPE, {"price": "12,50", "password": password})
+    drain()
+
+    (event,) = events
+    variables = event["exception"]["values"][0]["stacktrace"]["frames"][-1].get("vars", {})
+    assert set(variables) == names
+    assert variables.get("raw") == ('"12,50"' if names else None)
+    messages = [crumb["message"] for crumb in event.get("breadcrumbs", {}).get("values", ())]
+    assert messages == (["Rejected ••••••"] if has_breadcrumb else [])
+    assert password not in json.dumps(event)
 
 
 def test_error_of_a_hook_hides_the_secrets_of_its_letter(get_records, events, caplog):
