@@ -6,14 +6,22 @@ module therefore wraps the log record factory, which sees every record.
 
 import logging
 from collections.abc import Callable
-from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, ClassVar
+
+from deadletters.common.failures.chain import SOFT_TIME_LIMIT
+from deadletters.common.introspect import qualified_name
 
 _MAX_FACTORIES = 20
 
 is_own_logging: ContextVar[bool] = ContextVar("is_own_logging", default=False)
 """True while Deadletters itself is logging. Its records are not errors of the task or handler that is running."""
+
+
+def raise_time_limit(error: Exception) -> None:
+    """Raise `error` again if it is Celery's soft time limit, which a signal can raise at any point of a task."""
+    if qualified_name(type(error)) == SOFT_TIME_LIMIT:
+        raise error
 
 
 class RecordFactory:
@@ -53,8 +61,10 @@ class RecordFactory:
         if (record.levelno or 0) >= logging.WARNING:
             listeners = listeners + self.listeners
         for listener in listeners:
-            with suppress(Exception):  # Such as RecursionError. A logging call must not raise.
+            try:
                 listener(record)
+            except Exception as error:  # Such as RecursionError. A logging call must not raise.
+                raise_time_limit(error)
         return record
 
     def __mro_entries__(self, _bases: tuple[Any, ...]) -> tuple[Any, ...]:

@@ -159,7 +159,7 @@ def plant_in_queues() -> None:
     def fail(message: Any) -> None:
         quoted, api_key = message.payload["pin"], f"{MARK}local"
         url, document = build_url("local"), build_document("local")
-        _LOGGER.warning("%s and %s were rejected by %s for order %s", quoted, api_key, url, document["order"])
+        _LOGGER.warning("%s and api_key=%s were rejected by %s for order %s", quoted, api_key, url, document["order"])
         raise build_error("handler")
 
     payload = build_document("payload")

@@ -62,8 +62,8 @@ from deadletters.client.messaging.messages import (
 from deadletters.client.storage import journal
 from deadletters.common.argument_reprs import find_hiding_reprs
 from deadletters.common.diagnostics.attempt_log import create_log, current_log
-from deadletters.common.diagnostics.stored import Frame, Level
-from deadletters.common.diagnostics.variables import read_frames
+from deadletters.common.diagnostics.stored import Level
+from deadletters.common.diagnostics.variables import Variables, read_variables
 from deadletters.common.exceptions import is_terminal
 from deadletters.common.failures.chain import walk
 from deadletters.common.failures.failure import Failure, attribution
@@ -185,7 +185,7 @@ class Attempt:
             returns that error for the whole life of the process.
         retry_at: If a recovered task has published a retry, the time when that retry is due.
         diagnostics: The value of the option with that name.
-        frames: The variables of the task's failure, or None until they have been read.
+        variables: Those of the task's failure, or None until they have been read.
     """
 
     task_name: str
@@ -206,7 +206,7 @@ class Attempt:
     earlier_error: BaseException | None = None
     retry_at: datetime | None = None
     diagnostics: str = Level.OFF.value
-    frames: list[Frame] | None = None
+    variables: Variables | None = None
 
     @contextmanager
     def observe(self) -> Iterator[None]:
@@ -366,11 +366,11 @@ def _retry_unless_terminal(retry: Callable[..., Any], /, *args: Any, **kwargs: A
 
 
 @log_hook_errors
-def _read_variables(sender: Task, task_id: str, **_: Any) -> None:
+def _keep_variables(sender: Task, task_id: str, **_: Any) -> None:
     """Read the variables of a task that has raised an exception. Celery clears its frames after this signal."""
     attempt = _get_attempt(sender, task_id)
     if attempt and attempt.diagnostics == Level.FULL:
-        attempt.frames = read_frames(sys.exception())  # The signal may have only a picklable copy of the exception.
+        attempt.variables = read_variables(sys.exception())  # The signal may have only a picklable copy of it.
 
 
 def _add_diagnostics(attempt: Attempt, outcome: Outcome, error: BaseException | None) -> Outcome:
@@ -378,10 +378,10 @@ def _add_diagnostics(attempt: Attempt, outcome: Outcome, error: BaseException | 
     log = current_log.get()
     if log is None or outcome.failure is None:
         return outcome
-    frames = attempt.frames
-    if frames is None and log.is_full and error is not None:
-        frames = read_frames(_find_first_error(error))
-    return replace(outcome, failure=log.attach(outcome.failure, frames or ()))
+    variables = attempt.variables
+    if variables is None and log.is_full and error is not None:
+        variables = read_variables(_find_first_error(error))
+    return replace(outcome, failure=log.attach(outcome.failure, variables))
 
 
 @log_hook_errors
@@ -397,7 +397,7 @@ def _record_outcome(task: Task, task_id: str, state: str | None, retval: Any, **
         errors.task = None
         if (errors.has_logged or errors.chosen) and attempt.outcome.state in (states.SUCCESS, states.IGNORED):
             attempt.outcome = _find_caught_outcome(errors, attempt.outcome.state)
-            attempt.frames = errors.frames
+            attempt.variables = errors.variables
         if errors.warning and attempt.outcome.state == states.SUCCESS:
             attempt.outcome = replace(attempt.outcome, logged_warning=errors.format_warning())
         errors.first = errors.chosen = errors.warning = None  # Their frames keep the task's variables alive.
@@ -679,7 +679,7 @@ def _was_raised_in(error: BaseException, *functions: Callable[..., Any]) -> bool
 
 # A pool process that is spawned instead of forked imports this module when it receives its first task.
 signals.task_prerun.connect(_prepare_task)
-signals.task_failure.connect(_read_variables)
+signals.task_failure.connect(_keep_variables)
 signals.task_postrun.connect(_record_outcome)
 signals.task_internal_error.connect(_record_internal_error)
 signals.before_task_publish.connect(_pass_on_token)

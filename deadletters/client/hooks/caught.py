@@ -20,8 +20,7 @@ from celery import Task
 from deadletters.client.error_classes import list_error_classes
 from deadletters.client.logs import log_hook_errors
 from deadletters.common.diagnostics.attempt_log import current_log
-from deadletters.common.diagnostics.stored import Frame
-from deadletters.common.diagnostics.variables import read_frames
+from deadletters.common.diagnostics.variables import Variables, read_variables
 from deadletters.common.error_digests import contains_error
 from deadletters.common.exceptions import LoggedError, ReportedFailure
 from deadletters.common.failures.failure import Failure, attribution, get_active_contexts
@@ -106,7 +105,7 @@ class CaughtErrors:
         first: The first error that counts as a failure. If it is not `chosen`, the letter's detail mentions it.
         chosen: The error for the letter. It has the highest `CaughtError.rank`. Among errors of equal rank the last
             wins, because that is usually the error at which the task gave up.
-        frames: The variables of `chosen`, read when it was logged or reported, because the task may then change them.
+        variables: Those of `chosen`, read when it was logged or reported, because the task may then change them.
     """
 
     logged_reason: SourceReason | None
@@ -119,7 +118,7 @@ class CaughtErrors:
     has_logged: bool = False
     first: CaughtError | None = None
     chosen: CaughtError | None = None
-    frames: list[Frame] = field(default_factory=list)
+    variables: Variables | None = None
 
     def add_record(self, record: logging.LogRecord) -> None:
         """Examine a log record of level WARNING or above, and collect it if the task's own code has logged it."""
@@ -174,7 +173,7 @@ class CaughtErrors:
         if self.chosen is None or caught.rank >= self.chosen.rank:
             self.chosen = caught
             if (log := current_log.get()) and log.is_full:
-                self.frames = read_frames(caught.error, caught.get_callers())
+                self.variables = read_variables(caught.error, caught.get_callers())
 
     def describe(self, caught: CaughtError) -> Failure:
         """Build the `Failure` for a caught error, with the traceback that it would have if the task had raised it."""

@@ -49,6 +49,7 @@ class Variable(NamedTuple):
     name: str
     type: str
     text: str | None
+    is_in_statement: bool
 
 
 class Frame(NamedTuple):
@@ -57,7 +58,8 @@ class Frame(NamedTuple):
     Attributes:
         types: The type of each variable, by name.
         variables: The values that were kept, by name.
-        statement: The names of the variables in the statement that failed. Only the innermost frame has any.
+        statement: The variables in the statement that failed, such as "raw", or "row.price" for `row["price"]`.
+            Only the innermost frame has any.
     """
 
     file: str
@@ -74,11 +76,10 @@ class Frame(NamedTuple):
 
     def list_variables(self) -> list[Variable]:
         """Return the variables of the failing statement, then the others that have a value, and then the rest."""
-        names = sorted(self.types, key=lambda name: (name not in self.statement, name not in self.variables, name))
-        return [
-            Variable(name, self.types[name], dump_json(self.variables[name]) if name in self.variables else None)
-            for name in names
-        ]
+        in_statement = {path.partition(".")[0] for path in self.statement}
+        texts = {name: dump_json(value) for name, value in self.variables.items()}
+        variables = [Variable(name, cls, texts.get(name), name in in_statement) for name, cls in self.types.items()]
+        return sorted(variables, key=lambda each: (not each.is_in_statement, each.text is None, each.name))
 
 
 @dataclass(frozen=True)
@@ -92,7 +93,7 @@ class Diagnostics:
         return bool(self.log or self.frames)
 
     def as_json(self) -> dict[str, object] | None:
-        """Return the value to store, without the oldest lines and the last variables if they do not fit."""
+        """Return the value to store, without the older lines and the last variables that do not fit."""
         if not self:
             return None
         room = MAX_BYTES - _MARGIN_BYTES
@@ -100,7 +101,7 @@ class Diagnostics:
         for line in reversed(self.log):
             size = _measure(line.as_json())
             if size > room - (MAX_BYTES // 2 if self.frames else 0):
-                break
+                continue
             log.insert(0, line.as_json())
             room -= size
         frames = []
@@ -170,7 +171,8 @@ def _read_frames(frames: Sequence[object]) -> Iterator[Frame]:
         match frame:
             case {"file": str(file), "line": int(line), "function": str(function)} if 0 <= line < 2**31:
                 types, variables = _read_variables(_get_part(frame, "types", dict), _get_part(frame, "variables", dict))
-                statement = [name for name in types if name in _get_part(frame, "statement", list)]
+                paths = _get_part(frame, "statement", list)[:MAX_VARIABLES]
+                statement = [clean_name(path) for path in paths if isinstance(path, str)]
                 yield Frame(clean_name(file, MAX_FILE_LENGTH), line, clean_name(function), types, variables, statement)
 
 

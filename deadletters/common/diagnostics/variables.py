@@ -12,15 +12,26 @@ from traceback import walk_stack
 from types import FrameType, TracebackType
 from typing import NamedTuple
 
-from deadletters.common.diagnostics.stored import MAX_FILE_LENGTH, MAX_FRAMES, MAX_VARIABLES, Frame, clean_name
-from deadletters.common.diagnostics.values import NotKept, convert, get_type_name
+from deadletters.common.diagnostics.stored import (
+    MAX_FILE_LENGTH,
+    MAX_FRAMES,
+    MAX_MESSAGE_LENGTH,
+    MAX_VARIABLES,
+    Frame,
+    clean_name,
+)
+from deadletters.common.diagnostics.values import NotKept, Value, convert, get_type_name
 from deadletters.common.failures.chain import WrapperError, walk
 from deadletters.common.failures.frames import find_application_path, is_application_file, read_statement
 from deadletters.common.introspect import safe_getattr, safe_isinstance
+from deadletters.common.log_records import raise_time_limit
+from deadletters.common.text import MASK, escape_controls
 
 MAX_EXCEPTIONS = 20
 MIN_ENVIRONMENT_LENGTH = 8
 """A shorter value of an environment variable, such as "true", is no secret and would hide ordinary values."""
+MIN_QUOTED_LENGTH = 4
+"""A shorter hidden value is not searched for inside other texts."""
 
 _ALL = "__ALL__"
 """Django's marker for `sensitive_variables()` without names."""
@@ -36,20 +47,40 @@ class _Position(NamedTuple):
     instruction: int = -1
 
 
-def read_frames(error: BaseException | None, callers: Sequence[tuple[FrameType, int]] = ()) -> list[Frame]:
-    """Return the application's innermost frames with their variables, or [] if that fails, as without memory.
+class Variables(NamedTuple):
+    """The application's innermost `frames`, and the values that were withheld from them.
+
+    Masking cannot learn those `hidden` values, so `hide` must remove them where a variable or the log quotes them.
+    """
+
+    frames: Sequence[Frame] = ()
+    hidden: frozenset[str] = frozenset()
+
+    def hide(self, text: str) -> str:
+        if text in self.hidden:
+            return MASK
+        for value in sorted(self.hidden, key=len, reverse=True):
+            if len(value) >= MIN_QUOTED_LENGTH:
+                text = text.replace(value, MASK)
+        return text
+
+
+def read_variables(error: BaseException | None, callers: Sequence[tuple[FrameType, int]] = ()) -> Variables:
+    """Read the variables of a failure. The result is empty if that fails, as without memory.
 
     Args:
         error: The exception. Its causes are searched too.
         callers: The (frame, line number) pairs above the exception's traceback, as for `attribution`.
     """
     try:
-        return _read_frames(error, [_Position(*caller) for caller in callers])
-    except Exception:
-        return []
+        return _read_variables(error, [_Position(*caller) for caller in callers])
+    except Exception as read_error:
+        if callers:  # The task is still running.
+            raise_time_limit(read_error)
+        return Variables()
 
 
-def _read_frames(error: BaseException | None, callers: list[_Position]) -> list[Frame]:
+def _read_variables(error: BaseException | None, callers: list[_Position]) -> Variables:
     chain = [] if error is None else list(islice(walk(error), MAX_EXCEPTIONS))
     stacks = [list(_walk_traceback(node)) for node in chain] or [[]]
     stacks[0][:0] = callers
@@ -67,18 +98,33 @@ def _read_frames(error: BaseException | None, callers: list[_Position]) -> list[
             if is_application_file(position.frame.f_code.co_filename, application_path):
                 positions.setdefault(position.frame, position)
 
-    hidden = {value for value in os.environ.values() if len(value) >= MIN_ENVIRONMENT_LENGTH}
-    for frame in filter(sensitive.get, positions):  # A caller may have a sensitive string under another name.
-        hidden.update(
-            value
-            for name, value in _get_locals(frame).items()
-            if type(value) is str and {name, _ALL} & sensitive[frame]
-        )
+    environment = {value for value in os.environ.values() if len(value) >= MIN_ENVIRONMENT_LENGTH}
     frames = [
-        _describe(position, sensitive[position.frame], hidden, is_innermost=index == 0)
+        _describe(position, sensitive[position.frame], environment, is_innermost=index == 0)
         for index, position in enumerate(islice(positions.values(), MAX_FRAMES))
     ]
-    return [frame for frame in frames if frame.types]
+    hidden = frozenset(text for frame in positions for text in _find_hidden(frame, sensitive[frame], environment))
+    return Variables([frame for frame in frames if frame.types], hidden - {""})
+
+
+def _find_hidden(frame: FrameType, sensitive: frozenset[str], environment: set[str]) -> Iterator[str]:
+    """Yield the texts and numbers in a frame's sensitive variables, and its strings from the environment."""
+    for name, value in _get_locals(frame).items():
+        is_sensitive = name in sensitive or _ALL in sensitive
+        if type(value) is str:
+            if is_sensitive or value in environment:
+                yield escape_controls(value[:MAX_MESSAGE_LENGTH])
+        elif is_sensitive:
+            with suppress(NotKept):
+                yield from _find_texts(convert(value))
+
+
+def _find_texts(value: Value) -> Iterator[str]:
+    if isinstance(value, dict | list):
+        for item in value.values() if isinstance(value, dict) else value:
+            yield from _find_texts(item)
+    elif value is not None and not isinstance(value, bool):
+        yield str(value)
 
 
 def _walk_traceback(error: BaseException) -> Iterator[_Position]:
@@ -95,18 +141,22 @@ def _order_by_relevance(chain: Sequence[BaseException]) -> list[int]:
         for node in chain
         if safe_getattr(node, "__cause__") is None and not safe_isinstance(node, WrapperError)
     }
-    return sorted(range(len(chain)), key=lambda index: (id(chain[index]) in handled, -index))
+    innermost_first = reversed(range(len(chain)))
+    return sorted(innermost_first, key=lambda index: id(chain[index]) in handled)
 
 
 def _find_sensitive(stacks: Sequence[Sequence[_Position]]) -> dict[FrameType, frozenset[str]]:
     """Return the names that Django's `sensitive_variables` hides in each frame. It also covers the functions called."""
     sensitive: dict[FrameType, frozenset[str]] = {}
+    names: frozenset[str] = frozenset()
     for stack in filter(None, stacks):
         # A traceback starts at the frame that has caught the exception, and the decorator can be further out.
         outer = [frame for frame, _ in walk_stack(stack[0].frame)][::-1]
-        names: frozenset[str] = frozenset()
+        # An unknown frame belongs to another task or thread, which the outer exception's code has probably started.
+        names = sensitive.get(stack[0].frame, names)
         for frame in [*outer, *(position.frame for position in stack)]:
-            names = sensitive[frame] = names.union(sensitive.get(frame, ()), _get_declared(frame))
+            names = names.union(_get_declared(frame))
+            sensitive.setdefault(frame, names)
     return sensitive
 
 
@@ -128,21 +178,33 @@ def _get_locals(frame: FrameType) -> dict[str, object]:
     return dict(frame.f_locals) if frame.f_code.co_flags & inspect.CO_OPTIMIZED else {}
 
 
-def _describe(position: _Position, sensitive: frozenset[str], hidden: set[str], *, is_innermost: bool) -> Frame:
+def _describe(position: _Position, sensitive: frozenset[str], environment: set[str], *, is_innermost: bool) -> Frame:
     code = position.frame.f_code
     values = {name: value for name, value in _get_locals(position.frame).items() if clean_name(name) == name}
     words = set(_NAME.findall(read_statement(code.co_filename, code, *position[1:]))) if is_innermost else set()
     names = sorted(values, key=lambda name: name not in words)[:MAX_VARIABLES]
+    in_statement = [name for name in names if name in words]
     variables = {}
     for name in names:
         if not {name, _ALL} & sensitive:
             with suppress(NotKept):
-                variables[name] = convert(values[name], hidden)
+                variables[name] = convert(values[name], environment)
+    words.update(
+        [value for name, value in variables.items() if name in words and type(value) is str]
+    )  # As in row[key].
     return Frame(
         clean_name(code.co_filename, MAX_FILE_LENGTH),
         position.line,
         clean_name(code.co_name),
         {name: clean_name(get_type_name(values[name])) for name in names},
         variables,
-        [name for name in names if name in words],
+        [path for name in in_statement for path in _find_members(name, variables.get(name), words)],
     )
+
+
+def _find_members(path: str, value: Value, words: set[str]) -> list[str]:
+    """Return "row.price" for the variable `row` if the statement names its key "price", and otherwise "row"."""
+    members = value if isinstance(value, dict) else {}
+    return [
+        each for key in members if key in words for each in _find_members(f"{path}.{key}", members[key], words)
+    ] or [path]

@@ -165,7 +165,8 @@ def split_traceback(text: str, in_app_paths: Sequence[str] = ()) -> list[Chained
 def place_frames(chain: Sequence[ChainedException], frames: Sequence[Frame]) -> None:
     """End a part of the traceback after each of `frames`, so that a page can show the frame's variables there.
 
-    `frames` are innermost first. A frame that the traceback lacks, as after a cut, is added at the end.
+    `frames` are innermost first. A frame that the traceback lacks, as after a cut, is added at the end, unless it only
+    repeats another frame of a recursion.
     """
     unplaced = list(frames)
     for exception in reversed(chain):
@@ -173,9 +174,9 @@ def place_frames(chain: Sequence[ChainedException], frames: Sequence[Frame]) -> 
         for part in reversed(exception.parts):
             parts[:0] = _split_at_frames(part, unplaced) if part.kind is PartKind.IN_APP and unplaced else [part]
         exception.parts = parts
-    chain[-1].parts += [
-        TracebackPart(kind=PartKind.TEXT, text=frame.heading, last_frame=frame) for frame in reversed(unplaced)
-    ]
+    shown = {part.last_frame.heading for exception in chain for part in exception.parts if part.last_frame}
+    missing = [frame for frame in reversed(unplaced) if frame.heading not in shown]
+    chain[-1].parts += [TracebackPart(kind=PartKind.TEXT, text=frame.heading, last_frame=frame) for frame in missing]
 
 
 def _split_at_frames(part: TracebackPart, unplaced: list[Frame]) -> list[TracebackPart]:

@@ -242,9 +242,13 @@ class MaskedLetter:
 
     @cached_property
     def diagnostics(self) -> Diagnostics:
-        """The masked log and variables of the latest failure."""
+        """The masked log and variables of the latest failure.
+
+        The secrets of an edited payload are hidden last, in the masked text, where they cannot confirm a guess.
+        """
         stored = parse_diagnostics(self._letter.diagnostics_start)
-        return stored and mask_diagnostics(stored, self.secrets.hide)
+        masked = stored and mask_diagnostics(stored, self.secrets.hide)
+        return masked.rewrite(Secrets(self.payload).hide) if masked and self._letter.edited_version else masked
 
     @cached_property
     def error(self) -> str | None:

@@ -5,16 +5,13 @@ from datetime import datetime
 from uuid import UUID
 
 from django.contrib.postgres.expressions import ArraySubquery
-from django.db.models import OuterRef, Subquery, UUIDField, Value
+from django.db.models import OuterRef, Q, Subquery, UUIDField, Value
 from django.db.models.functions import Coalesce, Now
 
-from deadletters.contents.payloads.letters import DIAGNOSTICS, parse_diagnostics
+from deadletters.contents.payloads.letters import mask_letter, read_batch
 from deadletters.contents.payloads.page_errors import ERROR_START, hide_in_letter_error
-from deadletters.contents.payloads.secrets import load_secrets
 from deadletters.groups.queries import sources
 from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupFingerprint, GroupState, Note
-from queues.masking.diagnostics import mask_diagnostics
-from queues.masking.quoted import UNKNOWN_SECRETS
 
 FingerprintKey = tuple[str, int]
 """A fingerprint and its version."""
@@ -81,8 +78,8 @@ def get_fingerprints(group: FailureGroup) -> Sequence[FingerprintKey]:
 def get_sample_letter(letter_id: UUID | None) -> DeadLetter | None:
     """Return a group's sample letter for display, or None if the letter has been deleted.
 
-    Do not save the instance. It has only a few fields, and only the start of the error text, with secrets hidden. Its
-    `diagnostics` are a masked `Diagnostics`, or None if there are none or the message is too large to read here.
+    Do not save the instance. It has only a few fields, and only the start of the error text, with secrets hidden. The
+    attribute `masked_diagnostics` is None if the letter has none, or is too large to read here.
     """
     letters = DeadLetter.objects.filter(pk__in=[letter_id])  # type: ignore[misc]
     fields = (
@@ -94,15 +91,14 @@ def get_sample_letter(letter_id: UUID | None) -> DeadLetter | None:
         "source_reason",
         "dead_lettered_at",
     )
-    row = letters.values(*fields, error=ERROR_START, diagnostics_start=DIAGNOSTICS).first()
+    row = letters.values(*fields, error=ERROR_START, has_diagnostics=Q(diagnostics__isnull=False)).first()
     if row is None:
         return None
     error = row["error"] and hide_in_letter_error(row["dead_letter_id"], row["error"])
-    diagnostics = None
-    if stored := parse_diagnostics(row["diagnostics_start"]):
-        secrets = load_secrets(row["dead_letter_id"], skip_large=True)
-        diagnostics = None if secrets is UNKNOWN_SECRETS else mask_diagnostics(stored, secrets.hide)
-    return DeadLetter(error_text=error, diagnostics=diagnostics, **{name: row[name] for name in fields})
+    sample = DeadLetter(error_text=error, **{name: row[name] for name in fields})
+    contents = dict(read_batch([sample.pk], skip_large=True)).get(sample.pk) if row["has_diagnostics"] else None
+    vars(sample)["masked_diagnostics"] = mask_letter(contents).diagnostics if isinstance(contents, DeadLetter) else None
+    return sample
 
 
 def count_new(since: datetime, cap: int, source: str | None = None) -> int:

@@ -213,7 +213,7 @@ def get_report(filters: LetterFilter, *, now: datetime) -> AttributeComparison:
     in_statement = {
         attribute for attributes in sample for attribute in attributes if attribute.startswith(IN_STATEMENT)
     }
-    statement = [row for row in shared if _get_statement_attribute(row) in in_statement]
+    statement = [row for row in shared if _is_in_statement(row, in_statement)][:MAX_FINDINGS]
     shared = [row for row in shared if row not in statement]
     if "header.task" in sample[0]:
         # These are Celery tasks, which all have Celery's own headers and many null values. Neither is a clue.
@@ -222,16 +222,15 @@ def get_report(filters: LetterFilter, *, now: datetime) -> AttributeComparison:
     # Drop the attributes that the filter itself asks for, because every matching letter has them.
     findings = [row for row in findings if not _is_in_filter(row, filters)][:MAX_FINDINGS]
     shared = [row for row in shared if not _is_in_filter(row, filters)][:MAX_FINDINGS]
-    statement = [row for row in statement if not _is_in_filter(row, filters)][:MAX_FINDINGS]
+    statement = [row for row in statement if not _is_in_filter(row, filters)]
     report = replace(report, baseline_size=len(baseline), is_same_type=is_same_type)
     return replace(report, statement=statement, findings=findings, shared=shared)
 
 
-def _get_statement_attribute(attribute: CommonAttribute) -> str:
-    """Return `statement.charge.order` for `variable.charge.order.items[]=A1`, and "" if it is not a variable."""
-    if not attribute.function:
-        return ""
-    return IN_STATEMENT + ".".join(_NESTING.split(attribute.field)[1:3])
+def _is_in_statement(attribute: CommonAttribute, in_statement: Collection[str]) -> bool:
+    """Return True if the attribute is about a variable that `in_statement` names, or about one of its members."""
+    name = IN_STATEMENT + attribute.field.removeprefix(VARIABLE)
+    return bool(attribute.function) and any(f"{name}.".startswith((f"{each}.", f"{each}[")) for each in in_statement)
 
 
 def _is_in_filter(attribute: CommonAttribute, filters: LetterFilter) -> bool:

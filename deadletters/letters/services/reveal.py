@@ -125,6 +125,6 @@ def _read_diagnostics(letter: DeadLetter) -> RevealedValue:
     lines = []
     for frame in stored.frames:
         lines.append(frame.heading.strip())
-        lines += [f"  {name} = {text}" for name, _type, text in frame.list_variables() if text]
+        lines += [f"  {each.name} = {each.text}" for each in frame.list_variables() if each.text]
     lines += [f"{line.level} {line.logger}: {line.message}" for line in stored.log]
     return RevealedValue(field="the log and the variables", text="\n".join(lines))

@@ -35,6 +35,7 @@ from deadletters.base.fields import parse_iso_time
 from deadletters.base.filters import LetterFilter
 from deadletters.base.labels import display_name
 from deadletters.common.calls import read_arguments
+from deadletters.common.diagnostics.stored import Level
 from deadletters.common.failures.tracebacks import HEADER
 from deadletters.connectors import destinations
 from deadletters.connectors.importing.sightings import Side
@@ -59,6 +60,7 @@ from deadletters.web.common.params import allow_params, check_timestamp
 from deadletters.web.common.polling import skip_unchanged
 from deadletters.web.letters.action_forms import DownloadForm, RecoverForm, RevealForm, TriageActionForm
 from deadletters.web.letters.replay import get_replay_hint
+from queues.conf import conf as queues_conf
 from queues.core.sources import INBOX, PERSPECTIVES
 from queues.masking.documents import MaskedJSON
 from queues.masking.text import MASK, mask_text
@@ -359,11 +361,12 @@ def _get_failure_context(
 
 
 def _could_have_variables(letter: DeadLetter) -> bool:
-    """Return True if the letter has the traceback of a handler, or of a task that a worker has reported."""
-    is_observed = letter.source_table in (INBOX, PERSPECTIVES) or bool(
-        letter.origin and letter.origin.get("side") == Side.WORKER
-    )
-    return is_observed and HEADER in (letter.error_text or "")
+    """Return True if the level "full" may be all that the letter's traceback needs to have variables."""
+    if HEADER not in (letter.error_text or ""):
+        return False
+    if letter.source_table in (INBOX, PERSPECTIVES):
+        return queues_conf().diagnostics != Level.FULL
+    return letter.origin is not None and letter.origin.get("side") == Side.WORKER
 
 
 def _get_actions_context(

@@ -580,7 +580,7 @@ def test_log_and_variables_stay_in_the_spool_and_are_not_parked(start):
 
     assert "Ann Smith" not in json.dumps(worker.read_parked())
     assert len(worker.read_parked()) == 1
-    assert "Ann Smith" in json.dumps(list(worker.parking.spool.read_unsent()))
+    assert "Ann Smith" in json.dumps(list(worker.parking.spool.read_unsent(skip=set())))
 
 
 @pytest.mark.slow

@@ -13,6 +13,7 @@ from uuid import uuid4
 import gevent
 import pytest
 import structlog
+from celery.exceptions import SoftTimeLimitExceeded
 
 from deadletters.common.diagnostics.attempt_log import AttemptLog, current_log
 from deadletters.common.failures.failure import Failure
@@ -36,7 +37,7 @@ def logger(monkeypatch):
 
 
 def read(log, trace=""):
-    return [line.message for line in log.attach(Failure(message="", trace=trace), ()).diagnostics.log]
+    return [line.message for line in log.attach(Failure(message="", trace=trace), None).diagnostics.log]
 
 
 def capture(function, *, is_full=False, trace=""):
@@ -108,12 +109,36 @@ def redact_copy(record):
     return record
 
 
-@pytest.mark.parametrize(("redacting", "expected"), [(redact, ["card hidden"]), (redact_copy, [])])
+@pytest.mark.parametrize(
+    ("redacting", "expected"), [(redact, ["card hidden"]), (redact_copy, ["card hidden"]), (lambda _record: False, [])]
+)
 @pytest.mark.parametrize("is_on_handler", [False, True])
 def test_text_from_before_a_filter_is_never_kept(logger, redacting, expected, is_on_handler):
+    def work():
+        record = logger.makeRecord(logger.name, logging.WARNING, __file__, 1, "card %s", ("4242",), None)
+        logger.handle(record)
+        logging.Formatter().format(record)  # Sentry does this, whatever the handlers' filters have decided.
+
+    assert capture(work) == ["card 4242"]
     (logger.handlers[0] if is_on_handler else logger).addFilter(redacting)
 
-    assert capture(lambda: logger.warning("card %s", "4242")) == expected
+    assert capture(work) == expected
+
+
+def test_formatter_that_leaves_no_message_gives_the_text_without_its_arguments(logger):
+    logger.handlers[0].format = lambda record: record.getMessage()
+
+    assert capture(lambda: logger.warning("card %s", "4242")) == ["card %s"]
+
+
+def test_soft_time_limit_is_not_swallowed(logger, monkeypatch):
+    def reach_limit(*_args):
+        raise SoftTimeLimitExceeded
+
+    monkeypatch.setattr("deadletters.common.diagnostics.attempt_log.clean_message", reach_limit)
+
+    with current_log.set(AttemptLog(is_full=False)), pytest.raises(SoftTimeLimitExceeded):
+        [logger.warning("busy") for _ in range(10)]
 
 
 @pytest.mark.parametrize(("filters", "expected"), [([], ["card 4242"]), ([redact], []), (None, [])])
@@ -145,7 +170,7 @@ def test_arguments_are_formatted_only_by_the_application(logger):
         logger.handlers[0].setLevel(logging.ERROR)
         logger.warning("%s", Argument())
 
-    assert capture(work) == ["first", "from __str__", "from __str__"]
+    assert capture(work) == ["first", "from __str__", "%s", "from __str__"]
     assert len(calls) == 2
 
 
@@ -162,8 +187,9 @@ def test_structlog_gives_the_text_after_its_processors(logger):
         bound.warning("declined", card="4242")
         bound.info("below the level")
         logger.warning("plain")
+        bound.error("with a traceback", exception="x" * 3_000)
 
-    assert capture(work) == ["card='hidden' event='declined'", "plain"]
+    assert capture(work) == ["card='hidden' event='declined'", "plain", "with a traceback"]
 
 
 def test_concurrent_tasks_and_greenlets_do_not_mix(logger):

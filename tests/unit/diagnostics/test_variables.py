@@ -14,8 +14,10 @@ from django.contrib.sessions.models import Session
 from django.utils.functional import SimpleLazyObject
 from django.views.decorators.debug import sensitive_variables
 
+from deadletters.common.diagnostics.attempt_log import AttemptLog
 from deadletters.common.diagnostics.stored import MAX_BYTES, Diagnostics, LogLine
-from deadletters.common.diagnostics.variables import read_frames
+from deadletters.common.diagnostics.variables import read_variables
+from deadletters.common.failures.failure import Failure
 from queues import Terminal
 
 TOUCHED = []
@@ -50,7 +52,8 @@ def read(function, *args):
     try:
         function(*args)
     except Exception as error:
-        return [frame for frame in read_frames(error) if frame.function != "read"]
+        failure = AttemptLog(is_full=True).attach(Failure(message=""), read_variables(error))
+        return [frame for frame in failure.diagnostics.frames if frame.function != "read"]
     pytest.fail("Nothing was raised.")
 
 
@@ -121,6 +124,7 @@ def test_long_value_of_an_environment_variable_is_dropped(monkeypatch):
 
     assert read(fail, secret)[0].variables == {}
     assert read(fail, [secret, "Germany"])[0].variables == {"value": ["<str>", "Germany"]}
+    assert read(lambda key: fail(f"ann/{key}"), secret)[0].variables == {"value": "ann/••••••"}
 
 
 def test_innermost_five_frames_of_the_application_are_read_even_after_a_recursion_error():
@@ -146,6 +150,29 @@ def test_only_the_failing_statement_names_its_variables():
         ("parse", ["raw"]),
         ("handle", []),
     ]
+
+
+def test_statement_names_the_members_that_it_reads():
+    def parse(row, key):
+        return Decimal(row["price"]) * row[key]
+
+    (frame,) = read(parse, {"active": True, "price": "12,50", "quantity": 2}, "quantity")
+
+    assert frame.statement == ["row.price", "row.quantity", "key"]
+
+
+def test_sensitive_values_are_hidden_under_other_names_and_in_a_task_group():
+    async def send(number, text, diagnosis):
+        raise ValueError
+
+    @sensitive_variables("salary", "record", "diagnosis")
+    async def notify(salary, record):
+        async with asyncio.TaskGroup() as group:
+            group.create_task(send(salary, f"has {record['illness']}", "private"))
+
+    frames = read(lambda: asyncio.run(notify(987_654, {"illness": "measles"})))
+
+    assert frames[0].variables == {"number": "••••••", "text": "has ••••••"}
 
 
 def test_cause_comes_first_and_an_error_that_was_being_handled_last():

@@ -17,6 +17,7 @@ from deadletters.models import DeadLetter
 from queues import attributed, handles, send
 from tests.support.api import APIClient
 from tests.support.draining import drain
+from tests.support.editing import edit
 from tests.support.grouping import get_letter_group
 from tests.support.html import HTMX, get_links, get_text, select
 from tests.support.overview import count_listed_letters
@@ -81,9 +82,12 @@ def test_letter_shows_variables_under_their_frames_and_the_log_below(page, fail)
         assert select(response, "[data-variables-hint]") == []
 
 
-def test_letter_without_variables_says_how_to_get_them(page, fail):
-    response = page.get(fail("12,50", level="warnings").get_absolute_url())
+def test_letter_without_variables_says_how_to_get_them_until_that_is_done(page, fail):
+    url = fail("12,50", level="warnings").get_absolute_url()
+    response = page.get(url)
+    fail(level="full")
 
+    assert select(page.get(url), "[data-variables-hint]") == []
     assert "DIAGNOSTICS" in get_text(response, "[data-variables-hint]")
     assert select(response, ".variables") == []
     assert len(select(response, ".attempt-log li")) == 1
@@ -146,6 +150,40 @@ def test_secret_is_neither_shown_compared_nor_searched_until_it_is_revealed(page
     assert select(signed_in(lead).get(letter.get_absolute_url()), "option[value=diagnostics], input[value=diagnostics]")
     revealed = services.reveal_value(dead_letter_id=letter.pk, user=lead, field="diagnostics", reason="test")
     assert f'api_key = "{key}"' in revealed.text
+
+
+def test_password_that_an_edit_has_added_stays_hidden_after_further_edits(page, fail, admin_user):
+    letter = fail("12,50")
+    password = secrets.token_hex(6)
+
+    edit(letter, json.dumps({"order": 0, "password": password}), admin_user)
+    recover(letter.pk, "ann")
+    drain()
+    letter.refresh_from_db()
+    assert password in str(letter.diagnostics)
+    for each in (letter, get_letter_group(letter)):
+        response = page.get(each.get_absolute_url())
+        assert select(response, ".variables")
+        assert password not in response.text
+
+    edit(letter, '{"order": 0}', admin_user)
+    assert password not in page.get(letter.get_absolute_url()).text
+
+
+def test_member_that_the_failing_line_reads_comes_before_the_others(page, fail):
+    @handles("shop.Import", max_attempts=1)
+    def import_row(_message, depth=0):
+        row = dict.fromkeys("abcdef", 1) | {"price": "12,50"}
+        return import_row(None, depth + 1) if depth < 9 else Decimal(row["price"])
+
+    for _ in range(5):
+        send("shop.Import", {})
+    letter = fail()
+
+    report = get_report(page, letter).context["report"]
+    names = [row.attribute.removeprefix("variable.import_row.") for row in report.statement]
+    assert names == ["depth=9", "row.price=12,50"]
+    assert select(page.get(letter.get_absolute_url()), ".trace .text + .variables") == []
 
 
 def test_report_of_another_service_is_stored_and_the_next_one_clears_it(page):

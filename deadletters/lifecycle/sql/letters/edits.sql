@@ -59,6 +59,8 @@ BEGIN
            metadata = CASE WHEN jsonb_typeof(l.metadata) <> 'object' THEN l.metadata
                            ELSE l.metadata - 'unset'
                                 || jsonb_strip_nulls(jsonb_build_object('unset', v_new.envelope #> '{metadata, unset}')) END,
+           -- The variables may quote a secret of the previous edit, which masking is about to lose sight of.
+           diagnostics = CASE WHEN l.edited_version IS NULL THEN l.diagnostics END,
            edited_version = v_version, row_version = l.row_version + 1
      WHERE l.dead_letter_id = p_dead_letter_id;
     RETURN v_version;
