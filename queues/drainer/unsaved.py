@@ -29,6 +29,10 @@ def should_wait(job: Job) -> bool:
     """Return True if a job that has ended belongs in `Lane.failed`. A delay or a release waits like a failure."""
     if any(result.may_be_outage for result in job.unsaved):  # Only the drain loop knows whether there was an outage.
         return False
+    return has_failed(job)
+
+
+def has_failed(job: Job) -> bool:
     return any(result.kind is not OutcomeKind.SUCCESS for result in job.unsaved)
 
 
@@ -47,7 +51,7 @@ def _get_age(lane: Lane) -> float:
 
 
 def take_overdue(lane: Lane) -> list[Job]:
-    """Return the failed jobs that the drain loop must save. It takes one in each step, between its other work."""
+    """Return the failed jobs that the drain loop must save. While workers remain, that is one at a time."""
     if not lane.workers:  # A worker that raises an error leaves its batch behind.
         return _take(lane, len(lane.failed))
     is_overdue = _get_age(lane) >= OVERDUE_SECONDS and not lane.saving.locked()
