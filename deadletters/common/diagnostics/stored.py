@@ -137,7 +137,9 @@ def clean_message(text: str) -> str:
 
 
 def clean_name(name: str, limit: int = MAX_STRING_LENGTH) -> str:
-    return escaped if len(name) <= limit and len(escaped := escape_line(name)) <= limit else "…"
+    if len(name) <= limit and not name.isprintable():
+        name = escape_line(name)
+    return name if len(name) <= limit else "…"
 
 
 def _measure(value: object) -> int:

@@ -58,7 +58,7 @@ class _Converter:
         if isinstance(scalar, str):
             if len(scalar) > MAX_STRING_LENGTH or scalar in self.hidden:
                 raise NotKept
-            return escape_controls(scalar)
+            return scalar if scalar.isprintable() else escape_controls(scalar)
         return scalar
 
     def convert_collection(self, collection: object, depth: int) -> Value:

@@ -5,7 +5,7 @@ import linecache
 import os
 import re
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
 from traceback import walk_stack
@@ -99,8 +99,16 @@ def _read_variables(error: BaseException | None, callers: list[_Position]) -> Va
                 positions.setdefault(position.frame, position)
 
     environment = {value for value in os.environ.values() if len(value) >= MIN_ENVIRONMENT_LENGTH}
+    converted: dict[int, tuple[object, Value]] = {}
+
+    def convert_once(value: object) -> Value:
+        """Convert a value that is passed from frame to frame only once. Holding the value keeps its ID unique."""
+        if id(value) not in converted:
+            converted[id(value)] = value, convert(value, environment)
+        return converted[id(value)][1]
+
     frames = [
-        _describe(position, sensitive[position.frame], environment, is_innermost=index == 0)
+        _describe(position, sensitive[position.frame], convert_once, is_innermost=index == 0)
         for index, position in enumerate(islice(positions.values(), MAX_FRAMES))
     ]
     hidden = frozenset(text for frame in positions for text in _find_hidden(frame, sensitive[frame], environment))
@@ -178,7 +186,9 @@ def _get_locals(frame: FrameType) -> dict[str, object]:
     return dict(frame.f_locals) if frame.f_code.co_flags & inspect.CO_OPTIMIZED else {}
 
 
-def _describe(position: _Position, sensitive: frozenset[str], environment: set[str], *, is_innermost: bool) -> Frame:
+def _describe(
+    position: _Position, sensitive: frozenset[str], to_json: Callable[[object], Value], *, is_innermost: bool
+) -> Frame:
     code = position.frame.f_code
     values = {name: value for name, value in _get_locals(position.frame).items() if clean_name(name) == name}
     words = set(_NAME.findall(read_statement(code.co_filename, code, *position[1:]))) if is_innermost else set()
@@ -188,7 +198,7 @@ def _describe(position: _Position, sensitive: frozenset[str], environment: set[s
     for name in names:
         if not {name, _ALL} & sensitive:
             with suppress(NotKept):
-                variables[name] = convert(values[name], environment)
+                variables[name] = to_json(values[name])
     words.update(
         [value for name, value in variables.items() if name in words and type(value) is str]
     )  # As in row[key].
