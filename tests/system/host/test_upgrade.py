@@ -48,7 +48,7 @@ CHANGED_TABLES = {
     "deadletters_task_deliveries": "SELECT to_jsonb(d) - 'task' FROM deadletters_task_deliveries d",
     "delivery_log": "SELECT message_id, logged_at, outcome FROM delivery_log",
     "django_content_type": "SELECT id, model FROM django_content_type WHERE model NOT IN ('schedule', 'celeryqueue')",
-    "wh_dead_letters": "SELECT to_jsonb(l) - 'hold_reason' FROM wh_dead_letters l",
+    "wh_dead_letters": "SELECT to_jsonb(l) - 'hold_reason' - 'diagnostics' FROM wh_dead_letters l",
 }
 BOOKKEEPING_TABLES = (
     "^(django_migrations|django_celery_beat_.*|queues_(due_work|identity)|deadletters_(schedules|celery_queues))$"
