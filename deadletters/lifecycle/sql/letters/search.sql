@@ -34,10 +34,10 @@ BEGIN
     RETURN NULL;
 END $$;
 -- source_table and message_type are listed because they select the payload's decoder. The trigger does not check
--- whether the values really differ, because it would have to read the old and the new payload.
+-- whether the values really differ, because it would have to read the old and the new payload. failure_detail and
+-- diagnostics change only together with error_text or the payload. A listed column cannot be dropped by a reversal.
 CREATE TRIGGER deadletters_reset_search_entry
-    AFTER UPDATE OF error_text, failure_detail, diagnostics, message_type, source_table, envelope, envelope_raw, metadata
-    ON wh_dead_letters
+    AFTER UPDATE OF error_text, message_type, source_table, envelope, envelope_raw, metadata ON wh_dead_letters
     FOR EACH ROW
     EXECUTE FUNCTION deadletters_reset_search_entry();
 
