@@ -1,34 +1,18 @@
 """Report workers and their processes in `wh_service_instances`, and read what other workers have reported.
 
-There are two kinds of row:
+There are two kinds of row, each with a class that describes its `metadata`:
 
-- Each *process* that drains (runs queued messages) has a row, which the function `beat` renews.
-- Each *Celery worker* has a row too, which `CeleryWorker.beat` renews from the worker's main process. These heartbeats
-  continue while the worker's pool is idle, busy or being replaced.
+- `ProcessMetadata`: a process that drains (runs queued messages). The function `beat` renews its row.
+- `CeleryWorkerMetadata`: a Celery worker. `CeleryWorker.beat` renews its row from the worker's main process, also while
+  the worker's pool is idle, busy or being replaced.
 
-Here, `beat` means "save a heartbeat". It is unrelated to Celery beat.
-
-The `metadata` of a process is a JSON object:
+Here, `beat` means "save a heartbeat". It is unrelated to Celery beat. `save_heartbeat` adds these keys to both kinds:
 
 - `generation`: the deployed build.
-- `types`: the message types that the process handles.
-- `perspectives`: the event types that the process applies, by perspective.
-- `dedicated_types`: the `celery_queue` of each of those message types that has one.
-- `routes`: the keys of its ROUTES setting.
-- `draining`: the source that the process is working on, or null.
-- `sources`: all the targets of its latest drain. See `targets`.
 - `message`: a message that has been running for over a second (`id`, `type`, `attempt`, `started_at`), or null.
-- `worker`: only for a pool process, the ID of its Celery worker.
 - `is_stopped`: whether the process is known to have exited.
 
-The row of a Celery worker has these keys in place of `draining` and `sources`:
-
-- `name`: the worker's node name.
-- `celery_queues`: the queues of the CELERY_QUEUES setting and of the handlers that the worker consumes.
-- `consumed_queues`: all the queues that it consumes.
-- `drains`: whether the worker consumes the Celery queue of a target. If not, the row lists no handlers or routes.
-- `is_busy`: whether every pool process has a task.
-- `has_broker`: whether the worker is connected to the broker.
+Other systems write rows too, so a reader must allow for missing keys, and for a `metadata` of NULL.
 """
 
 import os
@@ -38,7 +22,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from datetime import timedelta
 from functools import cache
-from typing import Any
+from typing import Any, NotRequired, TypedDict
 from uuid import UUID, uuid7
 
 from celery.concurrency import get_implementation, prefork
@@ -62,6 +46,34 @@ log = get_logger(__name__)
 
 STOP_SECONDS = 5
 """How long a stopping Celery worker waits for its row to be marked as stopped."""
+
+
+class HandlerMetadata(TypedDict, total=False):
+    """The handlers and routes of a build. A Celery worker reports them only if it `drains`."""
+
+    types: Sequence[str]  # The message types that have a handler.
+    perspectives: dict[str, list[str]]  # The event types that each perspective applies.
+    dedicated_types: dict[str, str]  # The `celery_queue` of each message type that has one.
+    routes: list[str]  # The keys of the ROUTES setting.
+
+
+class ProcessMetadata(HandlerMetadata):
+    """The row of a pool process or of a `queues drain` command. Queries recognize it by the key `sources`."""
+
+    sources: list[str]  # All the targets of its latest drain. See `targets`.
+    draining: str | None  # The source that the process is working on.
+    worker: NotRequired[str]  # Only for a pool process: the ID of its Celery worker.
+
+
+class CeleryWorkerMetadata(HandlerMetadata):
+    """The row of a Celery worker. Queries recognize it by the key `celery_queues`."""
+
+    name: str  # The worker's node name.
+    celery_queues: list[str]  # The queues of the CELERY_QUEUES setting and of the handlers that the worker consumes.
+    consumed_queues: list[str]  # All the queues that the worker consumes.
+    drains: bool  # The worker consumes the Celery queue of a target.
+    is_busy: bool  # Every pool process has a task.
+    has_broker: bool  # The worker is connected to the broker.
 
 
 @cache
@@ -133,8 +145,8 @@ class CeleryWorker(threading.Thread):
         if not (queues := self.get_queues()):
             return
         drains = bool(targets.list_targets(queues))
-        handlers = _describe_handlers() if drains else {}
-        metadata = {
+        handlers = _describe_handlers() if drains else HandlerMetadata()
+        metadata: CeleryWorkerMetadata = {
             **handlers,
             "name": self.controller.hostname,
             "celery_queues": sorted(queues),
@@ -179,10 +191,10 @@ def beat(
         draining: The table that the process is working on now, if any.
         running: A long-running message to report, if any.
     """
-    metadata = {**_describe_handlers(), "draining": draining, "sources": list(own_targets)}
+    metadata = ProcessMetadata(draining=draining, sources=list(own_targets))
     if worker_id := shared_state.current.worker_id:
         metadata["worker"] = str(worker_id)
-    workers.save_heartbeat(get_instance_id(), metadata, running)
+    workers.save_heartbeat(get_instance_id(), {**_describe_handlers(), **metadata}, running)
 
 
 def report_exit() -> None:
@@ -191,7 +203,7 @@ def report_exit() -> None:
         workers.mark_stopped(get_instance_id())
 
 
-def _describe_handlers() -> dict[str, Any]:
+def _describe_handlers() -> HandlerMetadata:
     return {
         "types": registry.types(),
         "perspectives": registry.describe_projections(),
@@ -225,8 +237,9 @@ def get_handled_types(perspective: str | None = None) -> set[str]:
 def list_drainer_values(source: str, key: str) -> list[Any]:
     """Return the distinct values of a `metadata` key, among the live workers and processes that drain `source`."""
     celery_queue = targets.get_celery_queue(source)
-    drains = Q(metadata__contains={"sources": [source]}) | Q(metadata__contains={"celery_queues": [celery_queue]})
-    instances = ServiceInstance.objects.live().filter(drains, metadata__has_key=key)
+    processes = Q(metadata__contains={"sources": [source]})
+    celery_workers = Q(metadata__contains={"celery_queues": [celery_queue]})
+    instances = ServiceInstance.objects.live().filter(processes | celery_workers, metadata__has_key=key)
     return list(instances.values_list(f"metadata__{key}", flat=True).distinct())
 
 
