@@ -2,19 +2,13 @@
 
 A new perspective, for example, lacks all the events that were appended before it subscribed. When a perspective gains
 subscriptions or is reset for a rebuild, it enters the stage PREPARING, in which none of its events are applied.
-Drainers then call `advance` repeatedly. Each call is one short transaction, so the work can be interrupted anywhere:
+Drainers then call `advance` repeatedly. Each call is one short transaction, so the work can be interrupted anywhere.
 
-1. Wait for the open transactions that may not see the new subscriptions, because their events would not be queued for
-   the perspective. Then save the current end of the event store as `end_position`. Every later event is queued by a
-   database trigger when it is appended.
-2. Wait for the open transactions that have appended events, so that every event up to `end_position` is visible.
-3. Queue the events up to `end_position` that the perspective lacks, ahead of the later events.
-4. The perspective may already have had queued events and dead letters. Change their queue positions, so that they run
-   in order with the events of step 3.
-
-The perspective then returns to the stage RUNNING. Steps 1 and 2 wait by checking again at the drainer's next poll, so
-they hold up neither appends nor the drainer's other work.
+`Step` lists the steps in their order. A step waits by checking again at the drainer's next poll, so it holds up neither
+appends nor the drainer's other work.
 """
+
+from enum import Enum, auto
 
 from django.db import OperationalError, transaction
 from django.db.models import F
@@ -38,6 +32,35 @@ LOCK_TIMEOUT_SECONDS = 2
 _IS_IN_PROGRESS_SQL = "SELECT stage <> 'running' OR catch_up_total IS NOT NULL FROM queues_perspectives WHERE key = %s"
 
 
+class Step(Enum):
+    """The next step of a catch-up. It is not stored: `_get_step` derives it from the perspective's row."""
+
+    AWAIT_SNAPSHOTS = auto()
+    """Wait for the open transactions that may not see the new subscriptions, and so would not queue their events."""
+    SAVE_END = auto()
+    """Save the end of the event store as `end_position`. A database trigger queues each later event on its append."""
+    AWAIT_APPENDS = auto()
+    """Wait for the open transactions that have appended events, so that every event up to `end_position` is visible."""
+    QUEUE_EVENTS = auto()
+    """Queue the missing events up to `end_position`, ahead of later ones. Then move the perspective's existing queued
+    events and dead letters, so that all run in event order."""
+    AWAIT_RENAME = auto()
+    """Only if the perspective may be a renamed one: wait until that is ruled out. See `_start_running`."""
+    FOLLOW_PROGRESS = auto()
+    """The stage is RUNNING again. Wait until drainers have applied the queued events."""
+
+
+def _get_step(perspective: Perspective) -> Step:
+    if perspective.stage == Stage.RUNNING:
+        return Step.FOLLOW_PROGRESS
+    if perspective.stage != Stage.PREPARING:
+        return Step.AWAIT_RENAME
+    has_wait_ended = perspective.awaited_transactions == []  # None means that the wait has not begun.
+    if perspective.end_position is None:
+        return Step.SAVE_END if has_wait_ended else Step.AWAIT_SNAPSHOTS
+    return Step.QUEUE_EVENTS if has_wait_ended else Step.AWAIT_APPENDS
+
+
 def stop_running(perspective: Perspective, stage: Stage) -> None:
     """Save a perspective in a new `stage`, and revoke the drainers' leases on its streams.
 
@@ -45,7 +68,7 @@ def stop_running(perspective: Perspective, stage: Stage) -> None:
     """
     events.lock_claims(perspective.key)
     perspective.stage = stage
-    perspective.end_position = perspective.awaited_transactions = None  # Any catch-up restarts at step 1.
+    perspective.end_position = perspective.awaited_transactions = None  # Any catch-up restarts at AWAIT_SNAPSHOTS.
     perspective.save()
     leased = Stream.objects.filter(queue=perspective.queue.name, lease_token__isnull=False)
     # Lock the rows in a fixed order before updating them.
@@ -80,41 +103,31 @@ def advance(key: str) -> bool:
 
 
 def _take_step(perspective: Perspective) -> bool:
-    """Do the next batch of work for a perspective's catch-up. Return True if more can be done at once."""
-    if perspective.stage == Stage.PREPARING:
-        if not _find_end(perspective):  # Steps 1 and 2
-            return False
-        if _enqueue_batch(perspective) or _reorder_batch(perspective):  # Steps 3 and 4
+    """Go through the steps until one must wait or has done a batch. Return True if more can be done at once."""
+    if _get_step(perspective) is Step.AWAIT_SNAPSHOTS:
+        _update_awaited_transactions(perspective, include_snapshots=True)
+    if _get_step(perspective) is Step.SAVE_END:
+        perspective.end_position = events.next_position()
+        perspective.awaited_transactions = None  # AWAIT_APPENDS makes a list of its own.
+        perspective.save()  # The SQL of the later steps reads the row.
+    if _get_step(perspective) is Step.AWAIT_APPENDS:
+        _update_awaited_transactions(perspective, include_snapshots=False)
+    if _get_step(perspective) is Step.QUEUE_EVENTS:
+        if _enqueue_batch(perspective) or _reorder_batch(perspective):
             return True
         _check_added_types(perspective)
         # The total for the progress display. If an unfinished catch-up has a higher total, keep that one.
         perspective.catch_up_total = max(perspective.catch_up_total or 0, perspective.catch_up_events.count())
-    if perspective.stage != Stage.RUNNING:  # PREPARING has just finished, or the stage is POSSIBLE_RENAME.
         _start_running(perspective)
-    if perspective.stage == Stage.RUNNING:
+    elif _get_step(perspective) is Step.AWAIT_RENAME:
+        _start_running(perspective)
+    if _get_step(perspective) is Step.FOLLOW_PROGRESS:
         _follow_progress(perspective)
     return False
 
 
-def _find_end(perspective: Perspective) -> bool:
-    """Set `perspective.end_position`, the last position in the event store that the catch-up must queue.
-
-    Open transactions may still commit events before that position, so this can take several calls.
-
-    Returns:
-        True once every event up to that position is visible, or False while older transactions are still open.
-    """
-    if perspective.end_position is None:
-        if not _have_transactions_ended(perspective, include_snapshots=True):
-            return False
-        perspective.end_position = events.next_position()
-        perspective.awaited_transactions = None
-        perspective.save()  # The SQL of the later steps reads the row.
-    return _have_transactions_ended(perspective, include_snapshots=False)
-
-
-def _have_transactions_ended(perspective: Perspective, *, include_snapshots: bool) -> bool:
-    """Return True once the database transactions that could add events to the catch-up have ended.
+def _update_awaited_transactions(perspective: Perspective, *, include_snapshots: bool) -> None:
+    """Check which of the database transactions that could add events to the catch-up are still open.
 
     The first call lists the open transactions that have appended events, and saves them in
     `perspective.awaited_transactions`. Later calls only remove transactions from that list, so new transactions cannot
@@ -123,13 +136,10 @@ def _have_transactions_ended(perspective: Perspective, *, include_snapshots: boo
     With `include_snapshots`, the list also has transactions that have not appended yet, but hold a snapshot. Under
     REPEATABLE READ, they could append an event without seeing a new subscription.
     """
-    if perspective.awaited_transactions == []:  # None would mean that they have not been listed yet.
-        return True
     transactions = events.get_appending_transactions(include_snapshots=include_snapshots)
     if perspective.awaited_transactions is not None:
         transactions &= set(perspective.awaited_transactions)
     perspective.awaited_transactions = sorted(transactions)
-    return not transactions
 
 
 def _enqueue_batch(perspective: Perspective) -> bool:
