@@ -61,6 +61,17 @@ def test_exhausted_message_stays_queued_without_a_store(inbox, configure):
     assert len(inbox.calls) == len(inbox.rows()) == 1
 
 
+def test_stopped_message_is_not_reported_as_a_dead_letter(inbox, configure, caplog):
+    configure(DEAD_LETTER_STORE=None)
+    inbox.side_effect = decline
+    inbox.put()
+    inbox.drain()
+
+    (report,) = [record for record in caplog.records if record.name == "queues.failures"]
+    assert report.levelname == "WARNING"
+    assert not hasattr(report, "cause")
+
+
 @pytest.mark.parametrize(("options", "payloads"), [({}, [1]), ({"after_death": "continue"}, [1, 2])])
 def test_terminal_message_without_a_store_is_called_once_until_it_is_run_again(
     handlers, configure, sql, caplog, options, payloads
