@@ -1,15 +1,15 @@
 """Hide the differences between the inbox, the outbox and the perspectives from the rest of the drainer.
 
 The first functions list the queues, lanes and handlers of each source. `prepare` then turns a claimed message into a
-call: of its handler (inbox), of a transport (outbox) or of a projection (perspectives). If the message must not run,
-for example because its payload is unreadable, `prepare` returns the message's `Result` instead.
+call: of its handler (inbox), of a transport (outbox) or of a projection (perspectives).
 """
 
 import json
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
+from typing import NamedTuple
 
 from deadletters.common.failures.failure import Failure
 from deadletters.common.scheduled_runs import RUNS_KEY, read_runs
@@ -125,23 +125,33 @@ def load_messages(source: str, rows: Sequence[ClaimedMessage]) -> dict[int, Body
     return bodies
 
 
-def prepare(delivery: Delivery) -> Callable[[], object] | Result:
-    """Return a function that passes the message to its handler.
+class HandlerCall(NamedTuple):
+    """A handler with its message, ready to be called."""
 
-    If the handler must not be called, for example because the payload is unreadable, return the message's `Result`
-    instead.
-    """
+    function: Callable[[], object]
+    headers: Mapping[str, object] | None = None  # The message's, or the dead letter's for an `on_dead_letter` hook.
+
+
+class MustNotRun(Exception):
+    """The message ends with `result` instead of reaching its handler, for example because its payload is unreadable."""
+
+    def __init__(self, result: Result) -> None:
+        self.result = result
+
+
+def prepare(delivery: Delivery) -> HandlerCall:
+    """Return the call that passes the message to its handler, or raise `MustNotRun`."""
     row = delivery.row
     handler = delivery.handler
     queue = delivery.lease.queue
     body = delivery.body or load_messages(queue.source, [row]).get(row.position)
     delivery.body = body
     if body is None:  # An operator has removed the message.
-        return delivery.released()
+        raise MustNotRun(delivery.released())
     if delivery.is_redelivery and delivery.counters.needs_isolation:
         # `needs_isolation` shows that an earlier attempt was cut short. That attempt may already have sent this
         # recovery to the other system, so dead-letter the message instead of sending it again.
-        return delivery.worker_lost(Event.CRASH_FOUND)
+        raise MustNotRun(delivery.worker_lost(Event.CRASH_FOUND))
     if delivery.is_exhausted:
         # No attempts are left, so the message becomes a dead letter. The cause is a lost worker in two cases:
         # - `has_crashed`: the last attempt is known to have crashed or been interrupted.
@@ -149,24 +159,25 @@ def prepare(delivery: Delivery) -> Callable[[], object] | Result:
         #   as happens when a power failure erases its start from the crash journal.
         is_lost = delivery.counters.has_crashed or (delivery.runs_once and body.error is None)
         if is_lost:
-            return delivery.worker_lost(Event.CRASH_FOUND)
-        return _reject_exhausted(delivery, body)
+            raise MustNotRun(delivery.worker_lost(Event.CRASH_FOUND))
+        raise MustNotRun(_reject_exhausted(delivery, body))
     if handler is None:
-        return _reject_unhandled(delivery)
+        raise MustNotRun(_reject_unhandled(delivery))
 
     try:
         if queue.source == OUTBOX:
-            return partial(handler.function, _build_outgoing_message(row, body))
+            return HandlerCall(partial(handler.function, _build_outgoing_message(row, body)))
         if queue.perspective:
             return _prepare_event(delivery, queue.perspective, body)
         message = _build_message(delivery, body, handler.type)
         # `hook_for` marks an `on_dead_letter` hook, which receives a `DeadLetter` instead of a `Message`.
         argument = _prepare_hook(delivery, message) if handler.hook_for else message
-        delivery.headers = get_headers(argument)
+        headers = get_headers(argument)
         unset = get_unset(read_metadata(body.metadata, conf().max_payload_depth)) if handler.declaration else ""
-        return _with_tracing(partial(call_with_message, handler.get_entry_point(unset), argument), message)
+        function = partial(call_with_message, handler.get_entry_point(unset), argument)
+        return HandlerCall(_with_tracing(function, message), headers)
     except PayloadUnreadable as error:
-        return _reject(delivery, Cause.UNREADABLE, f"The payload cannot be read: {error}")
+        raise MustNotRun(_reject(delivery, Cause.UNREADABLE, f"The payload cannot be read: {error}")) from None
 
 
 def _prepare_hook(delivery: Delivery, message: Message) -> DeadLetter:
@@ -181,36 +192,36 @@ def _prepare_hook(delivery: Delivery, message: Message) -> DeadLetter:
     return letter
 
 
-def _prepare_event(delivery: Delivery, perspective: str, body: Body) -> Callable[[], object] | Result:
-    """Return a function that applies an event to a perspective.
+def _prepare_event(delivery: Delivery, perspective: str, body: Body) -> HandlerCall:
+    """Return the call that applies an event to a perspective.
 
-    If the perspective no longer subscribes to the event's type, the function skips the event. If this process cannot
-    apply the event, return a `Result` instead, which postpones or dead-letters it.
+    If the perspective no longer subscribes to the event's type, the call skips the event. If this process cannot
+    apply the event, raise `MustNotRun` with a result that postpones or dead-letters it.
     """
     event_type = delivery.event_type = body.message_type
     if event_type is None:
-        return _reject(delivery, Cause.UNREADABLE, f"The event {body.event_id} is not in the event store.")
+        raise MustNotRun(_reject(delivery, Cause.UNREADABLE, f"The event {body.event_id} is not in the event store."))
     projection = registry.projection(perspective)
     # Maps each name of the projection's event types, including former names, to the name that the projection uses.
     applied_types = registry.with_other_names(projection.event_types) if projection else {}
     if projection and event_type in applied_types:
         event = _build_message(delivery, body, applied_types[event_type])
-        delivery.headers = get_headers(event)
         delivery.may_send = projection.may_send(is_replay=event.meta.is_replay)
-        return _with_tracing(partial(perspectives.apply, projection, perspective, event), event)
+        function = partial(perspectives.apply, projection, perspective, event)
+        return HandlerCall(_with_tracing(function, event), get_headers(event))
     if not PerspectiveSubscription.objects.filter(perspective_name=perspective, event_type=event_type).exists():
         # Calling this returns a `Skipped`, which the drainer records as a success with this reason.
-        return partial(Skipped, f"The perspective no longer subscribes to {event_type}.")
+        return HandlerCall(partial(Skipped, f"The perspective no longer subscribes to {event_type}."))
     # The perspective subscribes to this event type, but this build does not apply it, as happens during a rolling
     # deploy. Leave the event to a worker of another build. If there is still no such worker after the grace period,
     # dead-letter the event.
     if event_type in delivery.lease.skipped_types:  # The event can stay due, since this drain's claims skip it.
-        return delivery.released()
+        raise MustNotRun(delivery.released())
     is_recent = body.waited.total_seconds() < conf().unhandled_grace_seconds
     if is_recent or event_type in heartbeat.get_handled_types(perspective):
-        return delivery.released(timedelta(seconds=conf().poll_interval_seconds))
+        raise MustNotRun(delivery.released(timedelta(seconds=conf().poll_interval_seconds)))
     error = f"No worker applies events of type {event_type} to the perspective {perspective}."
-    return _reject(delivery, Cause.NO_HANDLER, error)
+    raise MustNotRun(_reject(delivery, Cause.NO_HANDLER, error))
 
 
 def _with_tracing(function: Callable[[], object], message: Message) -> Callable[[], object]:
