@@ -41,7 +41,7 @@ class LetterSearchEntry(models.Model):
         has_unnamed_arguments: The letter is a Celery task that may have positional arguments whose names are unknown.
             None until the entry is filled in. This caches `deadletters_has_unnamed_arguments`, and is unaffected by
             masking.
-        subjects_version: The version of the subject rules that was last applied to the letter. See `subjects.sql`.
+        subjects_version: Which subject rules last ran on the letter, and their outcome. See `subjects.versions`.
     """
 
     dead_letter_id = models.UUIDField(primary_key=True)

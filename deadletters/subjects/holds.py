@@ -43,6 +43,7 @@ from deadletters.subjects.finding import Finding, find_subjects
 from deadletters.subjects.listing import MAX_TYPES, list_filter_types
 from deadletters.subjects.queries import list_stored_ids, list_subject_queues, select_links
 from deadletters.subjects.rules import load_rules, record_settings
+from deadletters.subjects.versions import SubjectsVersion
 from queues.db import execute, fetch_all, uuid_array
 from queues.masking.text import mask_subject, mask_text
 from queues.models import InboxMessage
@@ -188,9 +189,7 @@ def relies_on_rules(subject_type: str) -> bool:
     """
     if not LegalHold.objects.filter(lifted_at=None, subject_type=subject_type).exists():
         return False
-    version = load_rules().version
-    # Unlike `exclude()`, two ranges can use the index.
-    return LetterSearchEntry.objects.filter(Q(subjects_version__lt=version) | Q(subjects_version__gt=version)).exists()
+    return LetterSearchEntry.objects.filter(SubjectsVersion(load_rules().version).match_incomplete()).exists()
 
 
 def select_masked_entries(subject_type: str) -> QuerySet[LetterSearchEntry]:
@@ -198,7 +197,7 @@ def select_masked_entries(subject_type: str) -> QuerySet[LetterSearchEntry]:
     rules, version = load_rules()
     if not any(rule.subject_type == subject_type for rule in rules):
         return LetterSearchEntry.objects.none()
-    return LetterSearchEntry.objects.filter(Q(subjects_version__lt=version) | Q(subjects_version__gt=version))
+    return LetterSearchEntry.objects.filter(SubjectsVersion(version).match_incomplete())
 
 
 def count_masked_letters(subject_type: str) -> int:

@@ -4,8 +4,7 @@
 and handles the rest: letters that SQL functions created, letters on which the rules were slow or failed on arrival, and
 all letters after a rule has changed.
 
-`LetterSearchEntry.subjects_version` records which version of the rules last ran on a letter (see `subjects.sql`). A
-letter with any other version is unseen. The scan looks for unseen letters, so it needs no stored position.
+The scan looks for the letters that the current rules have not seen (see `versions`), so it needs no stored position.
 """
 
 import json
@@ -23,6 +22,7 @@ from deadletters.models.search import OUTDATED
 from deadletters.subjects import erased
 from deadletters.subjects.finding import Finding, find_subjects
 from deadletters.subjects.rules import describe_settings, load_rules, record_settings
+from deadletters.subjects.versions import HAS_UNSEEN_SQL, Outcome, SubjectsVersion
 from queues.db import fetch_all
 from queues.drainer.database import is_connection_error
 from queues.logs import get_logger
@@ -34,25 +34,12 @@ BATCH_SIZE = 200
 ARRIVAL_SECONDS = 1
 ARRIVAL_COST = 1024 * 1024
 """A stricter limit than `finding.MAX_COST` on a rule's work, which applies while a letter is being stored."""
-FAILED = "!"
-"""Appended to a letter's `subjects_version` if the rules failed on it, so that the scan does not try them again."""
-MASKED = "#"
-"""Appended instead if the letter has masked subjects, which SQL cannot compare with the legal holds.
 
-A letter is unseen if its `subjects_version` is outside the range from `version` to `version + MASKED`. That range
-contains no other version, because "!" sorts before "#", and "#" before every character of a version.
-"""
-
-# True if the scan has work. The subquery returns a row if there is nothing to do, which needs both of these:
-#
-# - The subject settings have not changed: the hash (`digest`) of this process's settings equals the stored hash.
-# - No letter is unseen: the lowest and the highest `subjects_version` lie between `version` and `version + MASKED`.
-#   This reads only the two ends of an index. Without letters, both are NULL, which `IS NOT TRUE` accepts.
-_IS_NEEDED = """
+# True if the scan has work. It has none if this process's settings have the stored `digest`, and no letter is unseen.
+_IS_NEEDED = f"""
 NOT EXISTS (
-    SELECT FROM deadletters_subject_settings s, deadletters_rules_version(s.digest, s.subject_types) AS version,
-           (SELECT min(subjects_version), max(subjects_version) FROM deadletters_search_entries) e
-     WHERE s.digest = %s AND (e.min < version OR e.max > version || %s) IS NOT TRUE)
+    SELECT FROM deadletters_subject_settings s, deadletters_rules_version(s.digest, s.subject_types) AS version
+     WHERE s.digest = %s AND {HAS_UNSEEN_SQL} IS NOT TRUE)
 """
 
 
@@ -102,14 +89,15 @@ def continue_scan(seconds: float = 60) -> bool:
 def list_unseen(version: str, limit: int) -> list[UUID]:
     """Return the ids of up to `limit` letters on which this `version` of the subject rules has not been tried."""
     # Query the versions below and above separately. Ordered ranges use the index regardless of planner statistics.
+    below, above = SubjectsVersion(version).match_unseen()
     entries = LetterSearchEntry.objects.order_by("subjects_version").values_list("pk", flat=True)
-    letter_ids = list(entries.filter(subjects_version__lt=version)[:limit])
-    return letter_ids + list(entries.filter(subjects_version__gt=version + MASKED)[: limit - len(letter_ids)])
+    letter_ids = list(entries.filter(below)[:limit])
+    return letter_ids + list(entries.filter(above)[: limit - len(letter_ids)])
 
 
 def is_needed() -> Q:
     """Return an SQL condition that is true if the scan has work: the settings have changed, or letters are unseen."""
-    return Q(RawSQL(_IS_NEEDED, [describe_settings()["digest"], MASKED], BooleanField()))  # noqa: S611 - a constant
+    return Q(RawSQL(_IS_NEEDED, [describe_settings()["digest"]], BooleanField()))  # noqa: S611 - a constant
 
 
 def save_findings(findings: Sequence[Finding], version: str, *, is_arrival: bool = False) -> int:
@@ -119,13 +107,14 @@ def save_findings(findings: Sequence[Finding], version: str, *, is_arrival: bool
     and `is_arrival` is true, the letter is left for the scan to try again.
     """
     erasures = erased.find_erasures(findings)
+    subjects_version = SubjectsVersion(version)
     # `OUTDATED` is never the current version, so it leaves the letter unseen.
-    failed_version = OUTDATED if is_arrival else version + FAILED
+    failed_version = OUTDATED if is_arrival else subjects_version.encode(Outcome.FAILED)
 
     def get_version(finding: Finding) -> str:
         if finding.problem:
             return failed_version
-        return version + MASKED if finding.masked_subjects else version
+        return subjects_version.encode(Outcome.MASKED if finding.masked_subjects else Outcome.COMPLETE)
 
     letters = {
         str(finding.letter_id): {

@@ -31,6 +31,7 @@ from deadletters.models import DeadLetter, DeadLetterSubject, ItemState, LetterS
 from deadletters.subjects import scan
 from deadletters.subjects.listing import MAX_TYPES, SubjectRow
 from deadletters.subjects.rules import load_rules
+from deadletters.subjects.versions import Outcome, SubjectsVersion
 from queues.db import Row, fetch_all
 from queues.masking.text import mask_subject, mask_text
 
@@ -249,8 +250,8 @@ def _affects_subjects(filters: AffectedFilter) -> Expression:
 def _find_gaps(filters: AffectedFilter, querysets: Sequence[QuerySet[DeadLetter]], rules_version: str) -> list[str]:
     """Return sentences that say why subjects may be missing, even though every matching letter was read."""
     gaps = []
-    # If the subject rules fail on a letter, its `subjects_version` gets the suffix `scan.FAILED`.
-    failed = LetterSearchEntry.objects.filter(subjects_version=rules_version + scan.FAILED).values("pk")
+    failed_version = SubjectsVersion(rules_version).encode(Outcome.FAILED)
+    failed = LetterSearchEntry.objects.filter(subjects_version=failed_version).values("pk")
     affects_subjects = _affects_subjects(filters)
     if failed.exists() and any(letters.filter(affects_subjects, pk__in=failed).exists() for letters in querysets):
         gaps.append(_("A subject rule has failed on some letters."))

@@ -5,12 +5,7 @@
 -- a higher one.
 --
 -- A background scan applies the rules to the letters that they have not seen. It finds those letters by the column
--- subjects_version of deadletters_search_entries, which is one of:
---     ''                  No rule has seen the letter. An empty list of rules has this version too.
---     a version           These rules have seen the letter. See deadletters_rules_version.
---     a version and '!'   These rules failed on the letter. The scan does not try them again.
---     a version and '#'   These rules would find more subjects in the letter if it were not masked.
---     '0'                 The letter has changed since the rules saw it, or was left for the scan.
+-- subjects_version of deadletters_search_entries, whose values subjects/versions.py explains.
 
 -- Returns the version of the current subject rules: a hash of the rules and p_digest. The version is '' if there are no
 -- rules and p_subject_types is empty. Takes no locks.

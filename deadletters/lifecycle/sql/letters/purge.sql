@@ -41,8 +41,8 @@ CREATE VIEW deadletters_lacking_subjects AS
 -- The letters that are not yet known to be under a legal hold, but may turn out to be. They must not be purged yet.
 CREATE VIEW deadletters_possibly_held AS
     -- subjects_version says which version of the subject rules last read the letter. Here the current rules have not
-    -- read it yet, or have not stored all of its subjects (see subjects.sql). A missing subject could be of a type that
-    -- has a legal hold.
+    -- read it yet, or have not stored all of its subjects (see subjects/versions.py). A missing subject could be of a
+    -- type that has a legal hold.
     SELECT e.dead_letter_id FROM deadletters_search_entries e
      WHERE e.subjects_version <> (
            SELECT deadletters_rules_version(max(s.digest), max(s.subject_types)) FROM deadletters_subject_settings s)
