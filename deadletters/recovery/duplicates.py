@@ -41,12 +41,11 @@ LOCK_TIMEOUT_SECONDS = 2
 _HAS_OWN_WORK_SQL = "(l.metadata ? 'is_periodic' AND (l.source_row ? 'is_coalescing') IS NOT TRUE) IS TRUE"
 
 # Checks whether the letter of item `i` may be sent. `r.rejection` is NULL if so, and otherwise a reason such as 'held'
-# or 'changed'. `r` has no row if the letter has been deleted. The arguments mean:
-# - `include_held`: Accept held letters, except those whose group was held after `confirmed_at`.
-# - 'manual': Use the rules for an operator's recovery, which ignore the policies.
+# or 'changed'. `r` has no row if the letter has been deleted. `deadletters_get_rejection` explains the arguments.
 _REJECTION_SQL = """
 LATERAL deadletters_get_rejection(
-        i.dead_letter_id, i.cycle, i.row_version, %(include_held)s, %(confirmed_at)s, 'manual', NULL, now()) r
+        p_letter => i.dead_letter_id, p_cycle => i.cycle, p_row_version => i.row_version, p_kind => 'manual',
+        p_include_held => %(include_held)s, p_confirmed_at => %(confirmed_at)s, p_run => NULL, p_now => now()) r
 """
 
 # Keeps one waiting item of each call, and skips the others. It keeps the newest item whose letter may be sent. If none

@@ -69,7 +69,9 @@ CASE WHEN (l.cycle, l.row_version) IS DISTINCT FROM (i.cycle, i.row_version) THE
           OR l.operator_disposition <> {Disposition.NONE}
           OR EXISTS (SELECT FROM deadletters_policy_update_jobs WHERE group_id IS NOT NULL)
      THEN (SELECT r.rejection FROM unnest(ARRAY[true, false]) AS include_held,
-                  deadletters_get_rejection(l.dead_letter_id, NULL, NULL, include_held, now(), 'manual', NULL, now()) r
+                  deadletters_get_rejection(
+                      p_letter => l.dead_letter_id, p_cycle => NULL, p_row_version => NULL, p_kind => 'manual',
+                      p_include_held => include_held, p_confirmed_at => now(), p_run => NULL, p_now => now()) r
             WHERE r.rejection IS NOT NULL LIMIT 1)
 END"""  # noqa: S608 - built from constants
 

@@ -177,7 +177,8 @@ BEGIN
            SELECT d.*, CASE WHEN d.stream_id IS NOT NULL THEN d END AS letter
              FROM wh_dead_letters d WHERE d.dead_letter_id = r.dead_letter_id LIMIT 1) l ON true
       LEFT JOIN LATERAL deadletters_get_rejection(
-           r.dead_letter_id, r.cycle, r.row_version, r.include_held, r.confirmed_at, p_kind, r.run_id, p_now
+           p_letter => r.dead_letter_id, p_cycle => r.cycle, p_row_version => r.row_version, p_include_held => r.include_held,
+           p_confirmed_at => r.confirmed_at, p_kind => p_kind, p_run => r.run_id, p_now => p_now
            ) letter_check ON true
       LEFT JOIN LATERAL (
            -- For an edited letter: the message id of its current payload version. Version 1 is the original.

@@ -121,7 +121,8 @@ DECLARE
           FROM (SELECT * FROM deadletters_recovery_items i WHERE i.run_id = p_run AND i.state = 'waiting'
                  ORDER BY i.is_canary DESC, i.position LIMIT p_limit) i
          CROSS JOIN LATERAL deadletters_get_rejection(
-               i.dead_letter_id, i.cycle, i.row_version, p_include_held, v_run.confirmed_at, v_run.kind, p_run, p_now) c
+               p_letter => i.dead_letter_id, p_cycle => i.cycle, p_row_version => i.row_version, p_include_held => p_include_held,
+               p_confirmed_at => v_run.confirmed_at, p_kind => v_run.kind, p_run => p_run, p_now => p_now) c
          -- Keep the items with these two rejections waiting. Both are temporary: this run may be about to send the
          -- letter that blocks the stream, and a pause ends.
          WHERE c.rejection NOT IN ('stream_blocked', 'recovery_paused'));

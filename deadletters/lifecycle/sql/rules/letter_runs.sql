@@ -32,7 +32,9 @@ BEGIN
            -- An operator's run sends the letter unless rejections.sql has a reason against it, such as a new hold.
            WHEN r.kind = 'manual' THEN (
                 SELECT c.rejection IS NULL FROM deadletters_get_rejection(
-                       p_letter, i.cycle, i.row_version, r.plan @> '{"include_held": true}', r.confirmed_at, 'manual', NULL, p_now) c)
+                       p_letter => p_letter, p_cycle => i.cycle, p_row_version => i.row_version,
+                       p_include_held => r.plan @> '{"include_held": true}', p_confirmed_at => r.confirmed_at,
+                       p_kind => 'manual', p_run => NULL, p_now => p_now) c)
            -- A deploy's run sends a letter that is unchanged since the run selected it, if no hold, policy or
            -- other deploy has intervened.
            WHEN r.kind = 'build_retry' THEN

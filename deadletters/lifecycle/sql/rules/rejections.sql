@@ -40,26 +40,25 @@ CREATE FUNCTION deadletters_get_manual_rejection(
     p_letter uuid, p_group uuid, p_is_held boolean, p_has_changed boolean, p_include_held boolean,
     p_may_have_warnings boolean, p_confirmed_at timestamptz, p_now timestamptz
 ) RETURNS TABLE (rejection text) LANGUAGE sql STABLE AS $$
+    -- unaccepted_hold: the group's hold, if the operator has excluded held letters or confirmed the run before the hold
+    -- began. Usually there is no such row, so the next step has nothing to do.
+    WITH unaccepted_hold AS (
+        SELECT g.held_sources FROM deadletters_failure_groups g
+         WHERE g.group_id = p_group AND g.held_at IS NOT NULL AND (NOT p_include_held OR g.held_at > p_confirmed_at)
+    ), coverage AS (
+        SELECT (SELECT CASE
+                       WHEN r.holding_group IS NOT NULL THEN true
+                       -- The letter's own hold hides holding_group, so compare the sources. NULL means every source.
+                       WHEN r.own_disposition = {{Disposition.HOLD_INDEFINITELY}} THEN coalesce(
+                            (SELECT l.source_table = ANY (h.held_sources) FROM wh_dead_letters l
+                              WHERE l.dead_letter_id = p_letter), true)
+                       ELSE false END
+                  FROM deadletters_get_restriction(p_letter, p_now) r) AS hold_covers_letter
+          FROM unaccepted_hold h
+    )
     SELECT CASE
            WHEN p_is_held AND NOT p_include_held THEN 'held'
-           -- The group g has a hold that the operator has not accepted, and that hold covers the letter. Read the outer
-           -- FROM and WHERE first. Usually they find no row, so the CASE moves on without running the inner query.
-           WHEN (SELECT (
-                        -- Does the hold cover the letter? It does if holding_group is set.
-                        SELECT r.holding_group IS NOT NULL
-                               -- holding_group is NULL if an operator has also held the letter itself. In that case,
-                               -- check that the group's hold covers the letter's source. NULL held_sources means every
-                               -- source, hence "IS NOT FALSE".
-                               OR (r.own_disposition = {{Disposition.HOLD_INDEFINITELY}}
-                                   AND (SELECT l.source_table = ANY (g.held_sources) FROM wh_dead_letters l
-                                         WHERE l.dead_letter_id = p_letter) IS NOT FALSE)
-                          FROM deadletters_get_restriction(p_letter, p_now) r)
-                   -- The hold is not accepted if it began after the operator confirmed the run, or if the operator has
-                   -- excluded held letters.
-                   FROM deadletters_failure_groups g
-                  WHERE g.group_id = p_group AND g.held_at IS NOT NULL
-                    AND (g.held_at > p_confirmed_at OR NOT p_include_held))
-               THEN 'held'
+           WHEN (SELECT hold_covers_letter FROM coverage) THEN 'held'
            WHEN p_has_changed THEN 'changed'
            -- In a run (p_confirmed_at), the restriction 'in_flight' rejects the letter. nullif drops the other possible
            -- restriction, 'has_warnings', which only requires an operator's acknowledgement.
@@ -92,6 +91,13 @@ CREATE FUNCTION deadletters_get_rejection(
                (SELECT f.group_id FROM deadletters_group_fingerprints f
                  WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version) AS group_id
           FROM wh_dead_letters l WHERE l.dead_letter_id = p_letter LIMIT 1
+    ), automatic AS (
+        -- The letter's decision is the rejection, unless the letter may be sent and p_run is the run to send it.
+        -- A 'duplicate' waits for a newer identical call, and the run that skipped it will close it later. So a
+        -- duplicate of another run is reported as 'in_run', which keeps p_run from closing it.
+        SELECT CASE WHEN d.decision = 'duplicate' AND d.run_id <> p_run THEN 'in_run' ELSE d.decision END AS rejection
+          FROM deadletters_decide(ARRAY[p_letter], p_now) d
+         WHERE NOT (d.may_send AND d.run_id IS NOT DISTINCT FROM p_run)
     )
     SELECT CASE
            WHEN status = {{RecoveryStatus.RECOVERING}} THEN 'recovering'
@@ -99,16 +105,10 @@ CREATE FUNCTION deadletters_get_rejection(
            WHEN status = {{RecoveryStatus.PERMANENTLY_FAILED}} THEN 'given_up'
            WHEN status = {{RecoveryStatus.REDELIVERED}} THEN 'redelivered'
            WHEN p_kind = 'manual' THEN (SELECT * FROM deadletters_get_manual_rejection(
-                p_letter, group_id, is_held, has_changed, coalesce(p_include_held, false),
-                may_have_warnings, p_confirmed_at, p_now))
-           -- An automatic recovery is allowed if the letter may be sent and p_run is the run to send it. The subquery
-           -- then has no row, which gives NULL. Otherwise the letter's decision is the rejection.
-           --
-           -- A 'duplicate' waits for a newer identical call, and the run that skipped it will close it later. So a
-           -- duplicate of another run is reported as 'in_run', which keeps p_run from closing it.
-           ELSE (SELECT CASE WHEN d.decision = 'duplicate' AND d.run_id <> p_run THEN 'in_run' ELSE d.decision END
-                   FROM deadletters_decide(ARRAY[p_letter], p_now) d
-                  WHERE NOT (d.may_send AND d.run_id IS NOT DISTINCT FROM p_run))
+                p_letter => p_letter, p_group => group_id, p_is_held => is_held, p_has_changed => has_changed,
+                p_include_held => coalesce(p_include_held, false), p_may_have_warnings => may_have_warnings,
+                p_confirmed_at => p_confirmed_at, p_now => p_now))
+           ELSE (SELECT a.rejection FROM automatic a)
            END
       FROM letter
     OFFSET 0  -- Otherwise the rules are evaluated again wherever the caller mentions the result.
