@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from deadletters.live_queues.queries import pauses
+from deadletters.live_queues.queries.claimable import render_claim_state
 from queues.core.dead_letters import REMOTE_PREFIX
 from queues.core.sources import PERSPECTIVES, STOPPED_UNTIL
 from queues.db import fetch_all
@@ -31,20 +32,17 @@ Every range lists "paused", because `Depth.paused` counts the messages that a pa
 """
 
 # `get_depth` fills in the placeholders: `table` is the source's table. `lane` is its lane column. `queue` is a
-# message's queue name in `wh_streams`. `same_queue` keeps a search for earlier messages within that queue.
+# message's queue name in `wh_streams`. `claim_state` is defined in the module `claimable`.
 #
 # The steps of the query:
 # - ranges: the three ranges of due times. The extra microsecond makes "due" include the time `now` itself.
 # - scanned: the first messages of each range. One extra row, marked `is_over_limit`, shows that the range has more.
 #   `cycle > 0` is always true, but lets PostgreSQL use the partial index.
 # - streams: the lease of each stream, and the positions after which its messages wait.
-# - messages: adds each message's stream. `is_next` means that the stream lets the message run: it has no stream, or it
-#   is the stream's first message and no letter blocks it.
 # - paused_lanes: the lanes that a pause covers.
-# - unavailable: the unreachable destinations, or the perspectives that are not running.
+# - messages: adds the facts about each message's stream and lane.
 # - states: the counts by range and state. The CASE must agree with the Python function `with_state`, which explains it.
-#   `oldest_due_at` covers the messages that wait only for one of our workers. They are due and `is_next`, and their
-#   lane is not paused, unavailable or remote. Another service's workers claim a remote lane (`remote_prefix`).
+#   `oldest_due_at` leaves out remote lanes (`remote_prefix`), which another service's workers claim.
 # - blocked_streams: the streams in which messages wait behind a letter.
 # The final LEFT JOIN returns the number of blocked streams even if there are no messages. `state` is then NULL.
 _DEPTH_SQL = """
@@ -68,29 +66,19 @@ WITH ranges (name, starts_at, ends_before) AS (
            queues_delayed_after_{table}(queue, stream_id, %(now)s) AS delayed_after,
            (SELECT lease_expiry FROM wh_streams s WHERE s.queue = found.queue AND s.stream_id = found.stream_id)
       FROM (SELECT DISTINCT ({queue})::text AS queue, stream_id FROM scanned w WHERE stream_id IS NOT NULL) found
-), messages AS MATERIALIZED (
-    SELECT w.*, s.lease_expiry AS stream_lease_expiry, w.position > s.blocked_after AS is_blocked,
-           w.position > s.delayed_after AS is_behind_delay,
-           CASE WHEN w.stream_id IS NULL THEN true
-                WHEN w.position > s.blocked_after THEN false
-                ELSE NOT EXISTS (SELECT FROM {table} earlier
-                                  WHERE earlier.stream_id = w.stream_id AND earlier.position < w.position
-                                    AND earlier.processed_at IS NULL AND {same_queue})
-           END AS is_next
-      FROM scanned w LEFT JOIN streams s ON s.queue = {queue} AND s.stream_id = w.stream_id
 ), paused_lanes AS (
-    SELECT l.name FROM (SELECT DISTINCT coalesce(lane, '') FROM messages) AS l(name)
+    SELECT l.name FROM (SELECT DISTINCT coalesce(lane, '') FROM scanned) AS l(name)
      WHERE EXISTS (SELECT FROM queues_list_pauses(%(source)s, l.name, %(now)s))
-), unavailable AS (
-    SELECT name FROM queues_circuits WHERE state <> 'closed' AND %(source)s = 'wh_outbox'
-    UNION ALL
-    SELECT key FROM queues_perspectives WHERE stage <> 'running' AND %(source)s = 'wh_perspective_events'
+), messages AS MATERIALIZED (
+    SELECT w.*, p.is_paused, w.position > s.blocked_after AS is_blocked,
+           w.position > s.delayed_after AS is_behind_delay, {claim_state} AS claim_state
+      FROM scanned w LEFT JOIN streams s ON s.queue = {queue} AND s.stream_id = w.stream_id,
+           LATERAL (SELECT coalesce(w.lane, '') IN (SELECT name FROM paused_lanes)) AS p(is_paused)
 ), states AS (
     SELECT due_range,
            CASE WHEN is_over_limit THEN 'over_limit'
                 WHEN due_range = 'stopped' THEN 'stopped'
-                WHEN lease_expiry > %(now)s THEN 'in_flight'
-                WHEN stream_lease_expiry > %(now)s AND is_next AND due_range = 'due' THEN 'in_flight'
+                WHEN claim_state = 'claimed' THEN 'in_flight'
                 WHEN failing_since IS NOT NULL THEN 'retrying'
                 WHEN is_blocked THEN 'held'
                 WHEN due_range = 'future' OR is_behind_delay THEN 'delayed'
@@ -98,11 +86,9 @@ WITH ranges (name, starts_at, ends_before) AS (
                 ELSE 'waiting'
            END AS state,
            count(*) AS message_count, count(*) FILTER (WHERE is_paused AND NOT is_over_limit) AS paused,
-           min(scheduled_for) FILTER (WHERE is_next AND due_range = 'due' AND is_paused IS NOT TRUE AND (
-               lane IN (SELECT name FROM unavailable) OR starts_with(lane, %(remote_prefix)s)) IS NOT TRUE)
-               AS oldest_due_at
-      FROM messages,
-           LATERAL (SELECT coalesce(lane, '') IN (SELECT name FROM paused_lanes)) AS p(is_paused)
+           min(scheduled_for) FILTER (WHERE claim_state = 'claimable' AND NOT is_over_limit
+                                        AND NOT starts_with(coalesce(lane, ''), %(remote_prefix)s)) AS oldest_due_at
+      FROM messages
      GROUP BY 1, 2
 ), blocked_streams AS (
     SELECT FROM queues_count_blocked_{table}(%(source)s, %(count_cap)s + 1, 1) WHERE NOT %(due_only)s
@@ -152,7 +138,9 @@ def get_depth(source: str, *, now: datetime, due_only: bool = False) -> Depth:
         table=source,
         lane=pauses.LANE_FIELDS[Source(source)],
         queue="%(source)s || ':' || w.lane" if is_perspective else "%(source)s",
-        same_queue="earlier.perspective_name = w.lane" if is_perspective else "true",
+        claim_state=render_claim_state(
+            source, blocked_after="s.blocked_after", stream_lease_expiry="s.lease_expiry", is_paused="p.is_paused"
+        ),
     )
     params: dict[str, str | int | datetime] = {
         "source": source,
@@ -172,11 +160,10 @@ def get_depth(source: str, *, now: datetime, due_only: bool = False) -> Depth:
             capped |= STATES_BY_RANGE[row.due_range]
         elif row.state is not None:
             counts[row.state] += row.message_count
-    due_times = [row.oldest_due_at for row in rows if row.state in ("waiting", "retrying") and row.oldest_due_at]
     return Depth(
         counts=counts,
         paused=sum(row.paused or 0 for row in rows),
         capped=capped,
         blocked_streams=rows[0].blocked_streams,
-        oldest_due_at=min(due_times, default=None),
+        oldest_due_at=min((row.oldest_due_at for row in rows if row.oldest_due_at), default=None),
     )
