@@ -1,12 +1,7 @@
 """The condition *Schedule missed*, which reports the beat entries that have no recorded success.
 
-The state is in the rule's `Alert` rows, whose keys are:
-
-- `suspected:<entry>`: The entry has been missed since `last_seen_at`, but has not been reported yet.
-- `missed:<entry>:<notification>`: The entry was reported at `last_seen_at`, together with the others of that
-  notification.
-- `outage:<source>:<type>`: An alert about beat or the workers was last open at `last_seen_at`. An empty part means any.
-- `outage:::<queue>`: A Celery queue that the channel has an alert about last had the state `NO_WORKER` at that time.
+The state is in the rule's `Alert` rows. A missed entry gets a `SuspectedKey`, and a `MissedKey` once it is reported.
+An `OutageKey` or `QueueOutageKey` records another alert that explains a miss, and so suppresses the report.
 """
 
 from collections import defaultdict
@@ -23,6 +18,7 @@ from deadletters.contrib.alerts.conditions import matches_type
 from deadletters.contrib.alerts.findings import ACTION_NEEDED, RESOLVED, Finding, build_path, format_time, mask_name
 from deadletters.contrib.alerts.incidents.check import BEAT
 from deadletters.contrib.alerts.models import Alert, AlertKind, AlertRule, Incident, IncidentCategory, Severity
+from deadletters.contrib.alerts.schedule_keys import MissedKey, OutageKey, QueueOutageKey, ScheduleKey, SuspectedKey
 from deadletters.monitoring.celery_queues import QueueState, QueueStatus, list_sources
 from deadletters.monitoring.schedules.entries import get_capturing_connectors
 from deadletters.monitoring.schedules.status import State, Status, list_statuses
@@ -39,18 +35,18 @@ ADVICE = "A success can go unrecorded, so check whether the work was done before
 def check_schedules(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[Finding]:
     """Return one finding for the entries that are newly missed, and resolve the earlier notifications."""
     statuses = {str(status.entry.schedule.pk): status for status in list_statuses(now) if _is_covered(rule, status)}
-    reported = list(rule.alerts.filter(key__startswith="missed:"))
+    reported = list(rule.alerts.filter(MissedKey.match_all()))
     findings = list(_resolve(reported, statuses, is_pager=is_pager))
 
     queues = _list_unserved_queues(rule, now) if statuses else []
     outages = _track_outages(rule, queues, now) if statuses else {}
-    reported_ids = {alert.key.split(":")[1] for alert in reported}
+    reported_ids = {MissedKey.parse(alert.key).entry_id for alert in reported}
     missed = {
-        f"suspected:{entry_id}": status
+        str(SuspectedKey(entry_id)): status
         for entry_id, status in statuses.items()
         if (status.state is State.MISSED or status.is_failure_overdue) and entry_id not in reported_ids
     }
-    suspected = rule.alerts.filter(key__startswith="suspected:")
+    suspected = rule.alerts.filter(SuspectedKey.match_all())
     suspected.exclude(key__in=missed).delete()
     Alert.objects.bulk_create([Alert(rule=rule, key=key, last_seen_at=now) for key in missed], ignore_conflicts=True)
     confirmed_keys = set(suspected.filter(last_seen_at__lte=now - CONFIRM_AFTER).values_list("key", flat=True))
@@ -60,11 +56,10 @@ def check_schedules(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[F
         if key in confirmed_keys and not _is_suppressed(status, outages, queues, now)
     ]
     if confirmed:
-        key = uuid4().hex
-        Alert.objects.bulk_create(
-            Alert(rule=rule, key=f"missed:{status.entry.schedule.pk}:{key}", last_seen_at=now) for status in confirmed
-        )
-        findings.append(_describe_missed(key, confirmed))
+        notification_key = uuid4().hex
+        keys = [MissedKey(str(status.entry.schedule.pk), notification_key) for status in confirmed]
+        Alert.objects.bulk_create(Alert(rule=rule, key=str(key), last_seen_at=now) for key in keys)
+        findings.append(_describe_missed(notification_key, confirmed))
     return findings
 
 
@@ -78,8 +73,8 @@ def _resolve(reported: Sequence[Alert], statuses: Mapping[str, Status], *, is_pa
     open_keys = set()
     ended_ids = []
     for alert in reported:
-        _, entry_id, key = alert.key.split(":")
-        status = statuses.get(entry_id)
+        missed = MissedKey.parse(alert.key)
+        status = statuses.get(missed.entry_id)
         if status is None:
             ending = "An entry was deleted"
         elif status.state is State.DISABLED:
@@ -87,9 +82,9 @@ def _resolve(reported: Sequence[Alert], statuses: Mapping[str, Status], *, is_pa
         elif _has_succeeded(status, reported_at=alert.last_seen_at):
             ending = f"{_name(status)} has succeeded"
         else:
-            open_keys.add(key)
+            open_keys.add(missed.notification_key)
             continue
-        endings[key].append(ending)
+        endings[missed.notification_key].append(ending)
         ended_ids.append(alert.pk)
     Alert.objects.filter(pk__in=ended_ids).delete()
 
@@ -120,27 +115,28 @@ def _list_unserved_queues(rule: AlertRule, now: datetime) -> list[QueueStatus]:
 def _track_outages(rule: AlertRule, queues: Collection[QueueStatus], now: datetime) -> dict[str, datetime]:
     """Record which alerts about beat and the workers are open. Return when each recent one last was, by key."""
     alerts = Alert.objects.filter(rule__is_enabled=True)
-    keys = []
+    keys: list[ScheduleKey] = []
     if alerts.filter(Q(key=BEAT) | Q(rule__kind=AlertKind.WORKER_SILENT, rule__source__in=["", INBOX])).exists():
-        keys.append("outage::")
+        keys.append(OutageKey())
     for source in get_capturing_connectors():
+        # These rules end an alert's key with the name of the silent source.
         is_silent = Q(rule__kind__in=[AlertKind.WORKER_SILENT, AlertKind.CONNECTOR_SILENT], key__endswith=f":{source}")
         if alerts.filter(is_silent).exists():
-            keys.append(f"outage:{source}:")
+            keys.append(OutageKey(source))
     not_drained = Incident.objects.filter(
         rule__is_enabled=True, category=IncidentCategory.NOT_DRAINED, source=INBOX, announced_size__gt=0
     )
     lanes = not_drained.exclude(severity=Severity.NONE).values_list("lane", flat=True).distinct()
-    keys += [f"outage:{INBOX}:{lane}" for lane in lanes]
-    keys += {f"outage:::{queue.name}" for queue in queues if queue.state is QueueState.NO_WORKER}
+    keys += [OutageKey(INBOX, lane) for lane in lanes]
+    keys += {QueueOutageKey(queue.name) for queue in queues if queue.state is QueueState.NO_WORKER}
     Alert.objects.bulk_create(
-        [Alert(rule=rule, key=key, last_seen_at=now) for key in keys],
+        [Alert(rule=rule, key=str(key), last_seen_at=now) for key in keys],
         update_conflicts=True,
         unique_fields=["rule", "key"],
         update_fields=["last_seen_at"],
     )
-    outages = rule.alerts.filter(key__startswith="outage:")
-    unserved_keys = [f"outage:::{queue.name}" for queue in queues]
+    outages = rule.alerts.filter(OutageKey.match_all())
+    unserved_keys = [str(QueueOutageKey(queue.name)) for queue in queues]
     outages.filter(last_seen_at__lt=now - MAX_GRACE).exclude(key__in=unserved_keys).delete()
     return dict(outages.values_list("key", "last_seen_at"))
 
@@ -150,9 +146,9 @@ def _is_suppressed(
 ) -> bool:
     source, name = status.job
     grace = status.entry.timing.get_grace(status.due_at or now)
-    keys = ["outage::", f"outage:{source}:", f"outage:{source}:{name}"]
+    keys = [str(OutageKey()), str(OutageKey(source)), str(OutageKey(source, name))]
     if not status.is_failure_overdue:  # A missing worker does not explain a failure.
-        keys.append(f"outage:::{status.queue}")
+        keys.append(str(QueueOutageKey(status.queue)))
         stuck_at = outages.get(keys[-1])
         if stuck_at and any(queue.name == status.queue for queue in queues):
             # The queue's notification stands for the entries that it has held up, until one of their runs starts.
