@@ -6,7 +6,7 @@ Projects import the public API from this package, and the test helpers from `que
 - `publish` stores a message in the *outbox*. A worker forwards it to a broker, for another service.
 - `append_event` stores an event. A worker passes it to the functions that are registered with `projects`.
 
-To follow a message through the code, read `inbox`, then `core.registry`, then the package `drainer`.
+To follow a message through the code, read `inbox`, then `core.decorators`, then the package `drainer`.
 
 Terms:
 
@@ -42,12 +42,14 @@ The subpackages define the other terms:
 """
 
 from deadletters.common.failures.failure import Failure, Subject, attribute, attributed, attribution, detail
+from queues.core.decorators import handles, on_dead_letter, projects, rename_type
 from queues.core.encoding import PayloadEncoder
 from queues.core.exceptions import InvalidMessage, VersionConflict
 from queues.core.hooks import DeadLetter
-from queues.core.messages import Message, MessageType, NewMessage
+from queues.core.message_types import MessageType
+from queues.core.messages import Message
+from queues.core.new_messages import NewMessage
 from queues.core.outcomes import Delay, Terminal
-from queues.core.registry import handles, on_dead_letter, projects, rename_type
 
 # These modules import models, which Django cannot load yet when it imports this package as an installed app.
 lazy from queues.inbox import Receipt, asend, cancel, send, send_many

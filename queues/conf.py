@@ -30,9 +30,9 @@ from deadletters.common.disks import get_temporary_directory
 from queues.core.classifiers import DEFAULT_CLASSIFIERS
 from queues.core.dead_letters import DeadLetterStore
 from queues.core.exceptions import InvalidSetting
+from queues.core.handlers import AfterDeath, Handler, is_celery_queue_name
 from queues.core.outcomes import Classifier, RetryLimits
 from queues.core.payloads import PayloadLimits
-from queues.core.registry import AfterDeath, Handler, is_celery_queue_name
 from queues.core.sources import OUTBOX, SHORT_NAMES
 from queues.masking.documents import mask
 from queues.masking.secrets.names import normalize_key, split_name

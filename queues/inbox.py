@@ -18,15 +18,9 @@ from deadletters.common.text import is_storable_text
 from queues.conf import conf, get_json_encoder
 from queues.core import calling, hooks, tracing
 from queues.core.exceptions import InvalidMessage
-from queues.core.messages import (
-    MAX_HEADERS,
-    MessageType,
-    NewMessage,
-    as_uuid,
-    get_type_name,
-    stream_uuid,
-    validate,
-)
+from queues.core.message_types import MessageType, get_type_name
+from queues.core.messages import as_uuid, stream_uuid
+from queues.core.new_messages import MAX_HEADERS, NewMessage, validate
 from queues.core.outcomes import Terminal
 from queues.core.registry import registry
 from queues.core.sources import INBOX

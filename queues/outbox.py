@@ -23,7 +23,9 @@ from queues.core.exceptions import (
     PublishUnconfirmed,
     Unpublishable,
 )
-from queues.core.messages import MAX_NAME_LENGTH, MessageType, NewMessage
+from queues.core.message_types import MessageType
+from queues.core.messages import MAX_NAME_LENGTH
+from queues.core.new_messages import NewMessage
 from queues.core.outcomes import Terminal
 from queues.core.payloads import get_unset
 from queues.core.sources import OUTBOX

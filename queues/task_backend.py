@@ -34,9 +34,11 @@ import queues
 from deadletters.common.calls import describe_parameters
 from queues.core.calling import call
 from queues.core.exceptions import InvalidSetting
-from queues.core.messages import Message, NewMessage
+from queues.core.handlers import UNSET, Handler, Limit
+from queues.core.messages import Message
+from queues.core.new_messages import NewMessage
 from queues.core.outcomes import Delay, Terminal
-from queues.core.registry import UNSET, Handler, Limit, registry
+from queues.core.registry import registry
 from queues.core.wrappers import check_function
 from queues.logs import get_logger
 

@@ -33,7 +33,8 @@ from deadletters.common.failures.tracebacks import format_summary
 from deadletters.common.scheduled_runs import SEND_TASK, Run, Step, clean_name, read_header
 from queues import inbox
 from queues.conf import classifiers, conf, dead_letter_store
-from queues.core.messages import NewMessage, as_uuid
+from queues.core.messages import as_uuid
+from queues.core.new_messages import NewMessage
 from queues.drainer.threads import flush_counts, get_threads
 from queues.logs import get_logger
 from queues.maintenance import (

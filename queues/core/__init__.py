@@ -1,6 +1,6 @@
 """Value types and rules shared by the rest of `queues`. Nothing here accesses the database or the network.
 
-Start with `messages` (the objects that senders and handlers use), then `registry` (the decorators), `outcomes` (the
+Start with `new_messages` (sent), `messages` (received) and `decorators` (which register handlers), then `outcomes` (the
 meaning of a handler's exception) and `attempts` (whether to retry). `encoding` and `payloads` convert payloads to and
 from JSON. `dead_letters` is the interface to the dashboard.
 

@@ -16,10 +16,10 @@ from uuid import UUID
 from asgiref.sync import async_to_sync
 
 from queues.core.exceptions import DeadLetterPurged, PayloadUnreadable
+from queues.core.handlers import Projection
 from queues.core.hooks import DeadLetter
 from queues.core.messages import Message
 from queues.core.outcomes import Terminal
-from queues.core.registry import Projection
 
 deadline_getter: ContextVar[Callable[[], float | None]] = ContextVar("deadline_getter", default=lambda: None)
 """Holds a function that returns the deadline at which `call` cancels a coroutine.

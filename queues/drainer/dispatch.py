@@ -20,11 +20,12 @@ from queues.core.attempts import Event
 from queues.core.calling import call_with_message, get_headers
 from queues.core.dead_letters import REMOTE_PREFIX
 from queues.core.exceptions import DeadLetterPurged, PayloadUnreadable
+from queues.core.handlers import Handler
 from queues.core.hooks import DeadLetter
 from queues.core.messages import Message, MessageMeta
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind, Skipped
 from queues.core.payloads import decode_payload, get_unset, read_metadata
-from queues.core.registry import Handler, registry
+from queues.core.registry import registry
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, Queue
 from queues.drainer.delivery import WORKER_LOST_MESSAGE, Delivery, Result
 from queues.models import PerspectiveSubscription

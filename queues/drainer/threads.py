@@ -13,7 +13,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import Error, connection, connections
 from kombu.utils import compat
 
-from queues.core.registry import MAX_CONCURRENCY
+from queues.core.handlers import MAX_CONCURRENCY
 from queues.db import use_unpooled_connection
 from queues.drainer import database, extra_connections, quick, stalls
 from queues.drainer.fairness import RecentUsage

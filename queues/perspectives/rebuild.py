@@ -19,7 +19,7 @@ from django.db.models import Max, Min, Q
 from queues.conf import conf
 from queues.core.calling import call
 from queues.core.exceptions import QueuesError
-from queues.core.registry import Projection
+from queues.core.handlers import Projection
 from queues.core.sources import ALL_STREAMS, PERSPECTIVES
 from queues.db import set_lock_timeout
 from queues.models import Perspective, Stage, StoredEvent, Stream

@@ -12,7 +12,9 @@ from django.db.models import Max
 
 from queues.conf import conf
 from queues.core.exceptions import InvalidMessage, VersionConflict
-from queues.core.messages import Message, MessageMeta, MessageType, NewMessage, stream_uuid
+from queues.core.message_types import MessageType
+from queues.core.messages import Message, MessageMeta, stream_uuid
+from queues.core.new_messages import NewMessage
 from queues.core.payloads import decode_payload, read_metadata
 from queues.core.registry import registry
 from queues.core.sources import PERSPECTIVES

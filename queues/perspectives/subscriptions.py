@@ -14,7 +14,8 @@ from uuid import UUID
 from django.db import transaction
 from django.db.models import Min, QuerySet
 
-from queues.core.registry import Projection, registry
+from queues.core.handlers import Projection
+from queues.core.registry import registry
 from queues.core.sources import PERSPECTIVES
 from queues.db import execute, set_lock_timeout
 from queues.logs import get_logger

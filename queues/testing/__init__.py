@@ -20,11 +20,14 @@ from queues.conf import conf, get_json_encoder
 from queues.core.calling import call_with_message
 from queues.core.exceptions import CannotReplay as CannotReplay
 from queues.core.exceptions import NoHandler as NoHandler
+from queues.core.handlers import Handler
 from queues.core.hooks import StoredBody, get_hook_type, parse_hook_message
-from queues.core.messages import Message, MessageMeta, MessageType, NewMessage, get_type_name, stream_uuid
+from queues.core.message_types import MessageType, get_type_name
+from queues.core.messages import Message, MessageMeta, stream_uuid
+from queues.core.new_messages import NewMessage
 from queues.core.outcomes import Cause, FailureReason
 from queues.core.payloads import EncodedPayload, decode_payload
-from queues.core.registry import Handler, registry
+from queues.core.registry import registry
 from queues.core.sources import INBOX, PERSPECTIVES
 from queues.testing.flows import Failed as Failed
 from queues.testing.flows import FlowReport as FlowReport

@@ -14,9 +14,10 @@ from queues import hooks
 from queues.conf import conf
 from queues.core import calling
 from queues.core.exceptions import CannotReplay, NoHandler, PayloadUnreadable, TimeLimitExceeded
+from queues.core.handlers import Handler
 from queues.core.messages import Message, MessageMeta, as_uuid
 from queues.core.payloads import PayloadLimits, decode_payload, get_unset, parse_members
-from queues.core.registry import Handler, registry
+from queues.core.registry import registry
 from queues.core.sources import INBOX, PERSPECTIVES
 from queues.drainer.dispatch import get_time_limit
 

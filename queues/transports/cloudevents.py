@@ -8,7 +8,7 @@ from collections.abc import Mapping
 
 from deadletters.common.tokens import TOKEN_HEADER
 from queues.conf import conf
-from queues.core.messages import MAX_HEADER_LENGTH
+from queues.core.new_messages import MAX_HEADER_LENGTH
 from queues.core.payloads import UNSET_TOO_LONG, get_unset
 from queues.transports.base import OutgoingMessage
 from queues.transports.incoming import UNSET_ATTRIBUTE, UNSET_HEADERS

@@ -15,16 +15,9 @@ from uuid import UUID, uuid5
 from deadletters.common.failures.json_safe import SizeLimit, to_json_safe
 from deadletters.common.text import excerpt, is_storable_text, safe_str
 from queues.core.exceptions import InvalidMessage
-from queues.core.messages import (
-    MAX_HEADER_LENGTH,
-    MAX_HEADERS,
-    MAX_NAME_LENGTH,
-    STREAM_NAMESPACE,
-    NewMessage,
-    as_uuid,
-    parse_line,
-    validate,
-)
+from queues.core.message_formats import parse_line
+from queues.core.messages import MAX_NAME_LENGTH, STREAM_NAMESPACE, as_uuid
+from queues.core.new_messages import MAX_HEADER_LENGTH, MAX_HEADERS, NewMessage, validate
 from queues.core.payloads import PayloadLimits
 
 ATTRIBUTE_PREFIXES = ("ce-", "cloudEvents:", "cloudEvents_", "ce_")

@@ -3,7 +3,8 @@
 from collections.abc import Collection
 
 from queues.conf import MIN_CONNECTIONS, conf
-from queues.core.registry import Handler, registry
+from queues.core.handlers import Handler
+from queues.core.registry import registry
 from queues.core.sources import INBOX, PERSPECTIVES
 from queues.db import fetch_all
 from queues.logs import get_logger

@@ -16,8 +16,8 @@ from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs
+from queues.core.decorators import handles
 from queues.core.messages import stream_uuid
-from queues.core.registry import handles
 from queues.core.sources import INBOX
 from queues.store.controls import unblock_stream
 from tests.support.budgets import AMPLE_SECONDS

@@ -44,7 +44,8 @@ from deadletters.subjects.queries import list_subject_queues, names_subject
 from queues.conf import conf
 from queues.core.attempts import AttemptCounters
 from queues.core.dead_letters import REMOTE_PREFIX
-from queues.core.registry import Handler, registry
+from queues.core.handlers import Handler
+from queues.core.registry import registry
 from queues.core.sources import ALL_STREAMS, PERSPECTIVES, STOPPED_UNTIL
 from queues.db import fetch_all
 from queues.maintenance import stats

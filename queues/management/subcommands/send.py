@@ -10,7 +10,7 @@ from django.db import transaction
 from queues.conf import conf
 from queues.core.exceptions import IdConflict
 from queues.core.lines import UnreadableFile, open_seekable, read_lines, validate_lines
-from queues.core.messages import parse_line
+from queues.core.message_formats import parse_line
 from queues.inbox import send_many
 from queues.management.interrupts import explain_interrupt
 

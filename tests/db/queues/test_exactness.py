@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from queues import InvalidMessage, Subject, attribute, detail, send_many
 from queues.conf import conf
 from queues.core.exceptions import PayloadUnreadable
-from queues.core.messages import NewMessage
+from queues.core.new_messages import NewMessage
 from queues.core.payloads import decode_payload
 from queues.core.registry import registry
 from tests.support import roundtrip

@@ -12,7 +12,7 @@ from deadletters.lifecycle.decisions import decide
 from deadletters.lifecycle.rules import HELD, OPEN, RECOVERED
 from deadletters.models import DeadLetter, Decision, RecoveryRun, RunState
 from deadletters.recovery import dispatcher
-from queues.core.registry import handles
+from queues.core.decorators import handles
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.rows import send_numbers
 from tests.support.runs import OrderHandler, dead_letter_messages

@@ -21,7 +21,7 @@ from deadletters.models import (
 )
 from deadletters.recovery import services as runs
 from deadletters.recovery.dispatcher import dispatch_runs
-from queues.core.registry import handles
+from queues.core.decorators import handles
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.rows import insert_row
 from tests.support.scheduling import create_due_letter, id_set, refreshed, scan, scheduled_letter_ids

@@ -15,8 +15,8 @@ from deadletters.models import DeadLetter, TaskCount
 from queues import Delay, Subject, send
 from queues.conf import conf
 from queues.core.attempts import MAX_REFUNDS
+from queues.core.handlers import AfterDeath, Handler
 from queues.core.outcomes import Cause, FailureReason, RetryLimits
-from queues.core.registry import AfterDeath, Handler
 from queues.core.sources import INBOX, Queue
 from queues.drainer import journal_results
 from queues.drainer.crash_journal import ClaimJournal, State, open_journal

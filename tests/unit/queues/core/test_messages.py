@@ -11,7 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from queues.core.exceptions import InvalidMessage
-from queues.core.messages import NewMessage, parse_line, stream_uuid, validate
+from queues.core.message_formats import parse_line
+from queues.core.messages import stream_uuid
+from queues.core.new_messages import NewMessage, validate
 from queues.core.payloads import PayloadLimits, decode_payload
 
 LIMITS = PayloadLimits()

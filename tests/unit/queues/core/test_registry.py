@@ -7,11 +7,13 @@ from typing import Any
 
 import pytest
 
+from queues.core.decorators import handles, on_dead_letter, projects
 from queues.core.exceptions import HandlerConflict, InvalidSetting
+from queues.core.handlers import AfterDeath, Handler, Projection
 from queues.core.hooks import DeadLetter
 from queues.core.messages import Message
 from queues.core.outcomes import RetryLimits
-from queues.core.registry import AfterDeath, Handler, Projection, Registry, handles, on_dead_letter, projects, registry
+from queues.core.registry import Registry, registry
 
 
 def first(message: Message) -> None: ...

@@ -11,8 +11,9 @@ from django.db import transaction
 from django.utils import timezone
 
 from queues.core.calling import call
+from queues.core.decorators import handles, on_dead_letter, projects
 from queues.core.exceptions import InvalidSetting
-from queues.core.registry import handles, on_dead_letter, projects, registry
+from queues.core.registry import registry
 
 
 @pytest.fixture(autouse=True)
