@@ -5,7 +5,7 @@
 #   test-all  Run the other tests too, including the slow ones.
 #   retest    Run the tests in ARGS, and keep the servers for the next time. `make retest-stop` stops them.
 #   coverage  Report the branch coverage of all fast tests, or of those in ARGS.
-#   lint      Check formatting, complexity, types, import layers, settings, migrations and the documentation.
+#   lint      Check formatting, complexity, types, imports, settings, migrations and the documentation.
 #   dist      Build the sdist and the wheel of both distributions into dist/, and check them.
 #   bench     Run the benchmarks, or one of them with ONLY=name.
 #   soak      Process 200,000 messages while killing workers.
@@ -112,6 +112,7 @@ lint: $(INSTALLED)
 	.venv/bin/complexipy
 	find templates deadletters/contrib -name '*.html' -exec .venv/bin/djade --check --target-version 6.0 {} +
 	$(PY) -c 'from importlinter.cli import lint_imports_command; lint_imports_command()' --no-cache
+	$(PY) -m tests.import_cycles
 	DEADLETTERS_DEMO=on $(SERVICES) $(PY) -m mypy
 	DEADLETTERS_HTTPS=on DEADLETTERS_CAPTURE_CELERY=off $(SERVICES) $(PY) manage.py check --deploy --fail-level WARNING
 	$(SERVICES) $(PY) manage.py makemigrations --check --dry-run

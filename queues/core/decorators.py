@@ -103,7 +103,7 @@ def handles[F: HandlerFunction](
         check_function("handler", function)
         handler = Handler(
             type=get_type_name(message_type),
-            declaration=message_type if isinstance(message_type, MessageType) else None,
+            adapter=message_type.adapter if isinstance(message_type, MessageType) else None,
             function=function,
             max_attempts=max_attempts,
             max_delays=max_delays,

@@ -6,13 +6,15 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
 from enum import StrEnum
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from queues.core.exceptions import InvalidDeclaration, InvalidSetting
-from queues.core.message_types import MessageType
 from queues.core.messages import MAX_NAME_LENGTH
 from queues.core.outcomes import RetryLimits
+
+if TYPE_CHECKING:  # It needs Pydantic, which is optional.
+    from queues.core.declarations import Adapter
 
 MAX_PERSPECTIVE_LENGTH = 100
 MAX_CONCURRENCY = 1000
@@ -39,7 +41,7 @@ class Handler:
     Attributes:
         backoff: The delays after the first and later failed attempts. If empty, the settings apply.
         after_death: None if the handler leaves the choice to `QueueSettings.blocks_stream`.
-        declaration: The `MessageType` that was passed to `handles`, if any.
+        adapter: Loads the payloads, if a `MessageType` was passed to `handles`.
         hook_for: For a dead-letter hook, the message type whose dead letters it receives. Otherwise None.
         allows_automatic_recovery: False for a handler that may not be safe to repeat. If its message has only one
             attempt, any error is then treated as `Terminal`, which the default recovery policies do not retry.
@@ -57,7 +59,7 @@ class Handler:
     after_death: AfterDeath | None = None
     celery_queue: str | None = None
     coalesce: bool = False
-    declaration: MessageType[Any] | None = None
+    adapter: Adapter[Any] | None = None
     hook_for: str | None = None
     allows_automatic_recovery: bool = True
 
@@ -94,9 +96,9 @@ class Handler:
 
         `unset` lists the payload's fields that the sender has not set.
         """
-        if self.declaration is None:
+        if self.adapter is None:
             return self.function
-        load = self.declaration.adapter.load
+        load = self.adapter.load
         return lambda message: self.function(message._replace(payload=load(message.payload, unset)))
 
     def get_retry_limits(self, default: RetryLimits) -> RetryLimits:

@@ -3,6 +3,7 @@
 from typing import Any
 
 from queues.core.exceptions import InvalidDeclaration
+from queues.core.registry import registry
 
 
 class MessageType[Payload = Any]:
@@ -22,8 +23,6 @@ class MessageType[Payload = Any]:
     """
 
     def __init__(self, name: str, payload_class: type[Payload]) -> None:
-        from queues.core.registry import registry  # It imports this module.
-
         try:
             from queues.core.declarations import Adapter
         except ImportError as error:
@@ -32,7 +31,7 @@ class MessageType[Payload = Any]:
         self.name = name
         self.payload_class = payload_class
         self.adapter = Adapter(name, payload_class)
-        registry.add_declaration(self)
+        registry.add_adapter(name, self.adapter)
 
     def __repr__(self) -> str:
         return f"MessageType({self.name!r}, {self.adapter.class_name})"

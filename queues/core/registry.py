@@ -7,13 +7,15 @@ handler of the new name. The registry's lookups therefore accept any name of a t
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from copy import copy
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from queues.core.exceptions import HandlerConflict, InvalidDeclaration, InvalidSetting
 from queues.core.handlers import Handler, Projection, check_name
 from queues.core.hooks import get_hook_type
-from queues.core.message_types import MessageType
 from queues.core.messages import MAX_NAME_LENGTH
+
+if TYPE_CHECKING:  # It needs Pydantic, which is optional.
+    from queues.core.declarations import Adapter
 
 
 class Registry:
@@ -31,7 +33,7 @@ class Registry:
     def __init__(self) -> None:
         self._handlers: dict[str, Handler] = {}
         self._projections: dict[str, Projection] = {}
-        self._declarations: dict[str, MessageType[Any]] = {}
+        self._adapters: dict[str, Adapter[Any]] = {}
         self.renames: dict[str, str] = {}
         self.stored_renames: Collection[tuple[str, str]] = ()
         self.perspective_keys: Mapping[str, str] = {}
@@ -43,24 +45,24 @@ class Registry:
         self._reject_reserved_queue(handler)
         self._handlers[handler.type] = handler
 
-    def add_declaration(self, declaration: MessageType[Any]) -> None:
-        """Register a `MessageType`, which describes the errors."""
-        check_name("type", declaration.name, MAX_NAME_LENGTH)
-        existing = self._declarations.get(declaration.name, declaration)
+    def add_adapter(self, message_type: str, adapter: Adapter[Any]) -> None:
+        """Register the adapter of a `MessageType`, which describes the errors."""
+        check_name("type", message_type, MAX_NAME_LENGTH)
+        existing = self._adapters.get(message_type, adapter)
         # Unlike the class itself, its `repr` stays the same if its module is imported again.
-        if repr(existing.payload_class) != repr(declaration.payload_class):
+        if repr(existing.payload_class) != repr(adapter.payload_class):
             raise InvalidDeclaration(
-                f"{declaration.name} is declared with both {existing.payload_class} and {declaration.payload_class}."
+                f"{message_type} is declared with both {existing.payload_class} and {adapter.payload_class}."
                 " Keep one MessageType, and import it where it is needed."
             )
-        self._declarations[declaration.name] = declaration
+        self._adapters[message_type] = adapter
 
-    def get_declaration(self, message_type: str) -> MessageType[Any] | None:
-        """Return the `MessageType` of a type's handler, or else one that is declared under any of the type's names."""
-        if (handler := self.get(message_type)) and handler.declaration:
-            return handler.declaration
+    def get_adapter(self, message_type: str) -> Adapter[Any] | None:
+        """Return the adapter of a type's handler, or else that of a `MessageType` with any of the type's names."""
+        if (handler := self.get(message_type)) and handler.adapter:
+            return handler.adapter
         names = self.with_other_names([message_type])
-        return next((self._declarations[name] for name in names if name in self._declarations), None)
+        return next((self._adapters[name] for name in names if name in self._adapters), None)
 
     def reserve_celery_queues(self, list_names: Callable[[], Collection[str]]) -> None:
         """Refuse each present or future handler whose `celery_queue` is one of the names that `list_names` returns."""

@@ -174,7 +174,7 @@ def prepare(delivery: Delivery) -> HandlerCall:
         # `hook_for` marks an `on_dead_letter` hook, which receives a `DeadLetter` instead of a `Message`.
         argument = _prepare_hook(delivery, message) if handler.hook_for else message
         headers = get_headers(argument)
-        unset = get_unset(read_metadata(body.metadata, conf().max_payload_depth)) if handler.declaration else ""
+        unset = get_unset(read_metadata(body.metadata, conf().max_payload_depth)) if handler.adapter else ""
         function = partial(call_with_message, handler.get_entry_point(unset), argument)
         return HandlerCall(_with_tracing(function, message), headers)
     except PayloadUnreadable as error:

@@ -344,10 +344,10 @@ def _check_payloads(entries: Iterable[tuple[str, Any, Any]]) -> list[CheckMessag
             connections[alias] = DummyDatabase(connections.settings[alias], alias)
         try:
             arguments = dict(zip(("message_type", "payload"), args or (), strict=False)) | dict(kwargs or {})
-            if declaration := handlers.get_declaration(arguments["message_type"]):
+            if adapter := handlers.get_adapter(arguments["message_type"]):
                 limits = conf().payload_limits()
                 encoded = encode_payload(arguments["payload"], limits=limits, encoder=get_json_encoder())
-                declaration.adapter.load(decode_payload(encoded.json, encoded.raw, limits=limits))
+                adapter.load(decode_payload(encoded.json, encoded.raw, limits=limits))
         except PayloadMismatch as error:
             message = f"The payload of the beat entry {name!r} does not fit its declared class: {error.explain()}."
             return checks.Warning(message, hint="Correct the entry. Each run becomes a dead letter.", id="queues.W021")

@@ -185,7 +185,7 @@ def restore_payload(*, user: Any, dead_letter_id: UUID, version: int, reason: st
     actor = authorize_letter(user, EDIT.permission, dead_letter_id)
     number = save_version(dead_letter_id, actor, require_reason(reason), row_version, restore=version)
     letter = DeadLetter.objects.only("source_table", "message_type", "metadata").get(pk=dead_letter_id)
-    if version > 1 and registry.get_declaration(letter.message_type):  # An edit can always be undone.
+    if version > 1 and registry.get_adapter(letter.message_type):  # An edit can always be undone.
         _text, secrets, _is_json = _load_masked(letter.pk, None, MAX_PAYLOAD_BYTES, versions.get_parameters(letter.pk))
         unset = get_unset(
             read_metadata(letter.metadata, conf().max_payload_depth)
@@ -350,12 +350,12 @@ def find_mismatch(
     payload's keys, so the result must not be stored.
     """
     is_message = letter.source_table in (Source.INBOX, Source.OUTBOX, Source.BROKER)
-    declaration = registry.get_declaration(letter.message_type) if is_message else None
-    if declaration is None or (has_secrets and not can_reveal):
+    adapter = registry.get_adapter(letter.message_type) if is_message else None
+    if adapter is None or (has_secrets and not can_reveal):
         return ""
     try:
         with transaction.atomic():  # A validator can make a query that fails.
-            declaration.adapter.load(decode_payload(text, None, limits=conf().payload_limits()), unset)
+            adapter.load(decode_payload(text, None, limits=conf().payload_limits()), unset)
     except PayloadMismatch as error:
         return error.explain(with_keys=with_keys)
     except Exception as error:  # The handler would fail too. The error's text can quote the payload.

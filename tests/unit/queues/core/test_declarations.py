@@ -216,7 +216,7 @@ def test_former_name_has_the_same_declaration():
     declaration = declare(Export)
     rename_type("exports.Old", NAME)
 
-    assert registry.get_declaration("exports.Old") is declaration
+    assert registry.get_adapter("exports.Old") is declaration.adapter
     assert testing.run("exports.Old", {"job_id": 1}) == Export(1)
 
 
