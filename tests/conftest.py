@@ -8,6 +8,7 @@ from typing import Any
 
 import hypothesis
 import pytest
+from django.contrib.auth.models import User
 from django.contrib.contenttypes.models import ContentType
 from django.db import OperationalError, connection, transaction
 from django.test import TransactionTestCase
@@ -23,7 +24,7 @@ from tests.support.broker_servers import rabbitmq4_url as rabbitmq4_url
 from tests.support.broker_servers import rabbitmq_url as rabbitmq_url
 from tests.support.broker_servers import sqs_url as sqs_url
 from tests.support.budgets import lift_budgets
-from tests.support.factories import reset_clock
+from tests.support.factories import create_user, reset_clock
 from tests.support.programs import require_program
 from tests.support.unrelated import add_unrelated_rows
 
@@ -194,6 +195,12 @@ def _load_rows(dumps: Mapping[str, str]) -> None:
         for table, rows in dumps.items():
             cursor.execute(_LOAD_SQL.format(table), [rows])
     ContentType.objects.clear_cache()
+
+
+@pytest.fixture
+def lead(db: None) -> User:
+    """A user in the group Leads, who can also edit, reveal and purge."""
+    return create_user("lea", "Leads")
 
 
 @pytest.fixture

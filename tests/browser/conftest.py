@@ -134,8 +134,3 @@ def _is_unexpected_error(message) -> bool:
 @pytest.fixture
 def operator(db: None) -> User:
     return create_user("olga", "Operators")
-
-
-@pytest.fixture
-def lead(db: None) -> User:
-    return create_user("lea", "Leads")

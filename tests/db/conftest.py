@@ -95,12 +95,6 @@ def operator(db: None) -> User:
 
 
 @pytest.fixture
-def lead(db: None) -> User:
-    """A lead, who can also edit and purge."""
-    return create_user("lea", "Leads")
-
-
-@pytest.fixture
 def other_operator(db: None) -> User:
     """An operator other than `operator`."""
     return create_user("olga", "Operators")

@@ -69,15 +69,15 @@ def run_in_lock_order(first, second):
     """
     has_begun = threading.Event()
 
-    def lead():
+    def run_first():
         with transaction.atomic():
             result = first()
             has_begun.set()
             wait_for_lock_waiter()
         return result
 
-    def follow():
+    def run_second():
         assert has_begun.wait(20)
         return second()
 
-    return run_concurrently(lead, follow)
+    return run_concurrently(run_first, run_second)

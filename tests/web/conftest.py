@@ -44,6 +44,12 @@ def page(signed_in, operator) -> Client:
 
 
 @pytest.fixture
+def lead_page(signed_in, lead) -> Client:
+    """A client signed in as a lead."""
+    return signed_in(lead)
+
+
+@pytest.fixture
 def woken(monkeypatch) -> list[str]:
     """Record the sources whose drainers would be woken."""
     sources: list[str] = []

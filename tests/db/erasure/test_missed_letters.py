@@ -36,11 +36,6 @@ LONG_ID, SIMILAR_ID = "é" * 600 + "a", "é" * 600 + "b"
 
 
 @pytest.fixture
-def lead():
-    return create_user("lea", "Leads")
-
-
-@pytest.fixture
 def purger():
     """A user who may erase, but not reveal."""
     user = create_user("pat", "Viewers")

@@ -38,11 +38,6 @@ class Renew:
 
 
 @pytest.fixture
-def lead():
-    return create_user("lea", "Leads")
-
-
-@pytest.fixture
 def editor():
     """A user who may edit and recover, but not reveal."""
     user = create_user("ed", "Operators")

@@ -28,7 +28,6 @@ from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector, recover_and_drain
 from tests.support.draining import drain
 from tests.support.editing import edit, restore
-from tests.support.factories import create_user
 from tests.support.html import get_form_data, select
 from tests.support.runs import ALL_LETTERS, run_to_completion, start_run
 from tests.support.urls import get_url
@@ -77,11 +76,6 @@ def fail(payload=PATCH):
         handles(NAME, max_attempts=1)(lambda message: 1 / 0)
         drain()
     return DeadLetter.objects.get()
-
-
-@pytest.fixture
-def lead():
-    return create_user("lea", "Leads")
 
 
 @pytest.mark.parametrize("worker_class", [Patch, OldPatch])

@@ -20,7 +20,7 @@ from queues import send
 from queues.models import InboxMessage
 from tests.support import shell
 from tests.support.budgets import AMPLE_SECONDS
-from tests.support.factories import create_letter, create_user
+from tests.support.factories import create_letter
 from tests.support.runs import (
     ALL_LETTERS,
     SINGLE_BATCH,
@@ -34,11 +34,6 @@ from tests.support.runs import (
 pytestmark = pytest.mark.django_db
 
 RENAME_ZIP = '[{"op": "move", "from": "/zip", "path": "/postcode"}]'
-
-
-@pytest.fixture
-def lead():
-    return create_user("lea", "Leads")
 
 
 @pytest.fixture

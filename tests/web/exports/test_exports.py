@@ -58,12 +58,6 @@ def download(client, letter, reason="requested by the bank"):
     return client.post(reverse("deadletters:payload_download", args=[letter.pk]), {"reason": reason})
 
 
-@pytest.fixture
-def lead(signed_in):
-    """A client whose user has the reveal permission."""
-    return signed_in(create_user("lea", "Leads"))
-
-
 def test_list_export_contains_the_matching_letters_newest_first(page):
     matching = [create_letter(message_type="shop.Pay") for _ in range(3)]
     create_letter(message_type="shop.Ship")
@@ -127,13 +121,13 @@ def test_unknown_format_returns_404(page):
     assert page.get("/letters/export.csvx").status_code == 404
 
 
-def test_every_export_is_audited(lead):
+def test_every_export_is_audited(lead_page):
     letter = create_letter(message_type="shop.Pay")
     create_letter()
     for url in LIST_URLS:
-        lead.get(url, {"type": "shop.Pay"})
-    export_letter(lead, letter)
-    download(lead, letter)
+        lead_page.get(url, {"type": "shop.Pay"})
+    export_letter(lead_page, letter)
+    download(lead_page, letter)
 
     actions = list(OperatorAction.objects.order_by("id").values_list("actor", "action", "dead_letter_id", "after"))
     details = {"filter": "Dead letters (Task: shop.Pay)", "letters": 1}
@@ -156,51 +150,51 @@ def test_exports_need_the_view_permission(client, signed_in, stranger, name):
     assert not OperatorAction.objects.exclude(action="denied").exists()
 
 
-def test_payload_download_needs_the_reveal_permission(page, lead):
+def test_payload_download_needs_the_reveal_permission(page, lead_page):
     letter = create_letter(payload='{"password": "hunter2"}')
 
     response = download(page, letter)
     assert (response.status_code, b"hunter2" in response.content) == (403, False)
-    assert read_body(download(lead, letter)) == b'{"password": "hunter2"}'
+    assert read_body(download(lead_page, letter)) == b'{"password": "hunter2"}'
 
 
-def test_payload_download_needs_a_reason(lead):
+def test_payload_download_needs_a_reason(lead_page):
     letter = create_letter(payload='{"password": "hunter2"}')
 
     for reason in ("", "  "):
-        response = download(lead, letter, reason)
+        response = download(lead_page, letter, reason)
         assert response.status_code == 422
         assert "reason" in get_invalid_fields(response)
         assert b"hunter2" not in response.content
     assert not OperatorAction.objects.exists()
-    download(lead, letter, " requested by the bank ")
+    download(lead_page, letter, " requested by the bank ")
     assert OperatorAction.objects.get().reason == "requested by the bank"
-    assert lead.get(reverse("deadletters:payload_download", args=[letter.pk])).status_code == 405
+    assert lead_page.get(reverse("deadletters:payload_download", args=[letter.pk])).status_code == 405
 
 
-def test_responses_are_uncached_attachments(lead):
+def test_responses_are_uncached_attachments(lead_page):
     letter = create_letter()
     urls = [*LIST_URLS, reverse("deadletters:letter_export", args=[letter.pk])]
 
-    for response in (download(lead, letter), *(lead.get(url) for url in urls)):
+    for response in (download(lead_page, letter), *(lead_page.get(url) for url in urls)):
         assert response["Content-Disposition"].startswith('attachment; filename="')
         assert response["X-Content-Type-Options"] == "nosniff"
         assert "no-store" in response["Cache-Control"]
 
 
-def test_raw_payload_is_streamed_in_full(lead, monkeypatch):
+def test_raw_payload_is_streamed_in_full(lead_page, monkeypatch):
     raw = bytes(range(256)) * 40
     letter = create_letter()
     DeadLetter.objects.filter(pk=letter.pk).update(envelope_raw=raw)
     monkeypatch.setattr(export_queries, "DOWNLOAD_CHUNK_BYTES", 1_000)
 
-    response = download(lead, letter)
+    response = download(lead_page, letter)
     assert response["Content-Type"] == "application/octet-stream"
     assert response["Content-Length"] == str(len(raw))
     assert read_body(response) == raw
 
 
-def test_download_fails_if_the_letter_changes(lead, monkeypatch):
+def test_download_fails_if_the_letter_changes(lead_page, monkeypatch):
     letter = create_letter()
     DeadLetter.objects.filter(pk=letter.pk).update(envelope_raw=b"x" * 10)
     monkeypatch.setattr(export_queries, "DOWNLOAD_CHUNK_BYTES", 4)
@@ -388,9 +382,9 @@ def test_deep_payload_is_truncated_without_affecting_other_letters(page):
     assert export_letter(page, flat)["payload"] == {"order_id": "42"}
 
 
-def test_missing_letter_returns_404(lead):
-    assert lead.get(reverse("deadletters:letter_export", args=[uuid4()])).status_code == 404
-    assert lead.post(reverse("deadletters:payload_download", args=[uuid4()]), {"reason": "x"}).status_code == 404
+def test_missing_letter_returns_404(lead_page):
+    assert lead_page.get(reverse("deadletters:letter_export", args=[uuid4()])).status_code == 404
+    assert lead_page.post(reverse("deadletters:payload_download", args=[uuid4()]), {"reason": "x"}).status_code == 404
 
 
 def test_single_export_includes_history_notes_and_metadata(page):

@@ -28,11 +28,6 @@ def letter():
     return create_letter(payload=text, metadata=json.dumps(METADATA))
 
 
-@pytest.fixture
-def lead(signed_in):
-    return signed_in(create_user("lea", "Leads"))
-
-
 @pytest.mark.sweep
 @pytest.mark.parametrize(
     ("field", "value"),
@@ -45,8 +40,8 @@ def lead(signed_in):
     ],
 )
 @pytest.mark.parametrize("headers", [{}, HTMX])
-def test_value_is_shown_and_audited_without_its_content(lead, letter, field, value, headers):
-    response = lead.post(
+def test_value_is_shown_and_audited_without_its_content(lead_page, letter, field, value, headers):
+    response = lead_page.post(
         get_url("letter_reveal", letter), {"field": field, "reason": "chargeback"}, headers=headers, follow=True
     )
 
@@ -65,7 +60,7 @@ def test_value_is_shown_and_audited_without_its_content(lead, letter, field, val
     ("field", "secrets"),
     [("error", ["latest1"]), ("detail:/detail/password", ["latest2"]), ("occurrence:1", ["old1", "old2", "old3"])],
 )
-def test_error_text_is_offered_revealed_and_audited(lead, letter, field, secrets):
+def test_error_text_is_offered_revealed_and_audited(lead_page, letter, field, secrets):
     error = "Traceback\n" + "  frame\n" * 3_000 + "LoginError: password=latest1"
     DeadLetter.objects.update(error_text=error, failure_detail={"detail": {"password": "latest2"}})
     letter.occurrences.all().delete()
@@ -75,8 +70,8 @@ def test_error_text_is_offered_revealed_and_audited(lead, letter, field, secrets
             last_reported_error="password=old2", failure_detail={"password": "old3"},
         )  # fmt: skip
 
-    page = lead.get(letter.get_absolute_url())
-    response = lead.post(get_url("letter_reveal", letter), {"field": field, "reason": "chargeback"})
+    page = lead_page.get(letter.get_absolute_url())
+    response = lead_page.post(get_url("letter_reveal", letter), {"field": field, "reason": "chargeback"})
 
     assert field in {option["value"] for option in select(page, "#reveal option")}
     action = OperatorAction.objects.get(action="reveal")
@@ -86,22 +81,22 @@ def test_error_text_is_offered_revealed_and_audited(lead, letter, field, secrets
 
 
 @pytest.mark.parametrize("number", ["7", "", "-1", "x", "9" * 30])
-def test_unknown_occurrence_is_refused(lead, letter, number):
-    response = lead.post(get_url("letter_reveal", letter), {"field": f"occurrence:{number}", "reason": "x"})
+def test_unknown_occurrence_is_refused(lead_page, letter, number):
+    response = lead_page.post(get_url("letter_reveal", letter), {"field": f"occurrence:{number}", "reason": "x"})
 
     assert response.status_code == 422
     assert not OperatorAction.objects.exists()
 
 
-def test_get_after_reveal_redirects_without_showing_the_value(lead, letter):
-    lead.post(get_url("letter_reveal", letter), {"field": "payload:/a~1b~0c/0/password", "reason": "chargeback"})
+def test_get_after_reveal_redirects_without_showing_the_value(lead_page, letter):
+    lead_page.post(get_url("letter_reveal", letter), {"field": "payload:/a~1b~0c/0/password", "reason": "chargeback"})
 
-    assert lead.get(get_url("letter_reveal", letter)).headers["Location"] == letter.get_absolute_url()
+    assert lead_page.get(get_url("letter_reveal", letter)).headers["Location"] == letter.get_absolute_url()
     assert OperatorAction.objects.count() == 1
 
 
-def test_menu_lists_the_masked_values(lead, letter):
-    options = select(lead.get(letter.get_absolute_url()), "#reveal option")
+def test_menu_lists_the_masked_values(lead_page, letter):
+    options = select(lead_page.get(letter.get_absolute_url()), "#reveal option")
 
     assert {option["value"] for option in options} == {
         "payload:/card/card_number",
@@ -113,10 +108,10 @@ def test_menu_lists_the_masked_values(lead, letter):
     }
 
 
-def test_letter_page_stays_masked_after_a_reveal(lead, letter):
-    lead.post(get_url("letter_reveal", letter), {"field": "payload:/a~1b~0c/0/password", "reason": "x"})
+def test_letter_page_stays_masked_after_a_reveal(lead_page, letter):
+    lead_page.post(get_url("letter_reveal", letter), {"field": "payload:/a~1b~0c/0/password", "reason": "x"})
 
-    assert "hunter2" not in lead.get(letter.get_absolute_url()).text
+    assert "hunter2" not in lead_page.get(letter.get_absolute_url()).text
 
 
 @pytest.mark.sweep
@@ -135,8 +130,8 @@ def test_letter_page_stays_masked_after_a_reveal(lead, letter):
         ("payload:/\x00", "Null"),
     ],
 )
-def test_invalid_field_is_rejected_without_an_audit_entry(lead, letter, field, message):
-    response = lead.post(get_url("letter_reveal", letter), {"field": field, "reason": "x"})
+def test_invalid_field_is_rejected_without_an_audit_entry(lead_page, letter, field, message):
+    response = lead_page.post(get_url("letter_reveal", letter), {"field": field, "reason": "x"})
 
     assert response.status_code == 422
     assert message in get_text(response, ".field-error")
@@ -144,8 +139,10 @@ def test_invalid_field_is_rejected_without_an_audit_entry(lead, letter, field, m
 
 
 @pytest.mark.parametrize("reason", ["", "  \n "])
-def test_reason_is_required(lead, letter, reason):
-    response = lead.post(get_url("letter_reveal", letter), {"field": "payload:/a~1b~0c/0/password", "reason": reason})
+def test_reason_is_required(lead_page, letter, reason):
+    response = lead_page.post(
+        get_url("letter_reveal", letter), {"field": "payload:/a~1b~0c/0/password", "reason": reason}
+    )
 
     assert response.status_code == 422
     assert "hunter2" not in response.content.decode()
@@ -175,34 +172,36 @@ def test_operator_cannot_reveal(page, letter):
     assert page.post(get_url("letter_reveal", letter), {"field": "bytes", "reason": "x"}).status_code == 403
 
 
-def test_revealed_value_is_escaped(lead):
+def test_revealed_value_is_escaped(lead_page):
     hostile = "<script>alert(1)</script>\x1b[31m"
     letter = create_letter(payload=json.dumps({"password": hostile, "secret": {"<u>": [hostile]}}))
 
     for field in ("payload:/password", "payload:/secret", "bytes"):
         for headers in ({}, HTMX):
             sent = {"field": field, "reason": "<i>x</i>"}
-            html = lead.post(get_url("letter_reveal", letter), sent, headers=headers, follow=True).content.decode()
+            html = lead_page.post(get_url("letter_reveal", letter), sent, headers=headers, follow=True).content.decode()
             assert "<script>alert" not in html
             assert "<u>" not in html
             assert "\x1b" not in html
 
 
-def test_raw_bytes_are_shown_as_a_bounded_hex_dump(lead):
+def test_raw_bytes_are_shown_as_a_bounded_hex_dump(lead_page):
     letter = create_letter()
     DeadLetter.objects.update(envelope_raw=b'\x00\xff{"n":1}' + b"x" * 5_000)
 
-    html = lead.post(get_url("letter_reveal", letter), {"field": "bytes", "reason": "x"}, follow=True).content.decode()
+    html = lead_page.post(
+        get_url("letter_reveal", letter), {"field": "bytes", "reason": "x"}, follow=True
+    ).content.decode()
     assert "00000000  00 ff 7b 22 6e 22 3a 31 7d" in html
     assert "00000ff0" in html
     assert "00001000" not in html
 
 
 @pytest.mark.parametrize("raw", [b"\xff\xfe", b"{", b"[" * 500 + b"]" * 500])
-def test_unparsable_payload_is_referred_to_the_download(lead, raw):
+def test_unparsable_payload_is_referred_to_the_download(lead_page, raw):
     letter = create_letter()
     DeadLetter.objects.update(envelope_raw=raw)
 
-    response = lead.post(get_url("letter_reveal", letter), {"field": "payload:/card", "reason": "x"})
+    response = lead_page.post(get_url("letter_reveal", letter), {"field": "payload:/card", "reason": "x"})
     assert response.status_code == 422
     assert "download it" in response.content.decode()

@@ -7,7 +7,7 @@ import pytest
 
 from queues.masking.text import MASK
 from tests.support.editing import edit
-from tests.support.factories import create_letter, create_user
+from tests.support.factories import create_letter
 from tests.support.html import get_text, select
 from tests.support.letter_page import submit
 from tests.support.urls import get_url
@@ -15,11 +15,6 @@ from tests.support.urls import get_url
 pytestmark = pytest.mark.django_db
 
 OLD, NEW, OTHER = (token_hex(8) for _ in range(3))
-
-
-@pytest.fixture
-def lea(db):
-    return create_user("lea", "Leads")
 
 
 def replace_secret(user, secret):
@@ -36,24 +31,24 @@ def list_added_keys(response, selector=".diff ins"):
 
 
 @pytest.mark.parametrize(("secret", "keys"), [(NEW, ["secret"]), (f"{MASK}#2", ["secret"]), (OLD, [])], ids=range(3))
-def test_replaced_secret_is_a_change(signed_in, lea, secret, keys):
-    response = signed_in(lea).get(get_url("payload_version", replace_secret(lea, secret), 2))
+def test_replaced_secret_is_a_change(signed_in, lead, secret, keys):
+    response = signed_in(lead).get(get_url("payload_version", replace_secret(lead, secret), 2))
 
     assert list_added_keys(response) == keys
 
 
-def test_comparison_with_the_original_includes_a_secret_that_was_replaced_earlier(signed_in, lea):
+def test_comparison_with_the_original_includes_a_secret_that_was_replaced_earlier(signed_in, lead):
     text = json.dumps({"city": "Ulm", "secret": f"{MASK}#1", "password": f"{MASK}#2"})
 
     response = submit(
-        signed_in(lea), "payload_edit", replace_secret(lea, NEW), payload=text, reason="x", step="preview"
+        signed_in(lead), "payload_edit", replace_secret(lead, NEW), payload=text, reason="x", step="preview"
     )
 
     assert list_added_keys(response, "details .diff ins") == ["city", "secret"]
 
 
-def test_user_who_may_not_reveal_cannot_tell_a_right_guess_from_a_wrong_one(page, lea):
-    right, wrong = (page.get(get_url("payload_version", replace_secret(lea, guess), 2)) for guess in (OLD, NEW))
+def test_user_who_may_not_reveal_cannot_tell_a_right_guess_from_a_wrong_one(page, lead):
+    right, wrong = (page.get(get_url("payload_version", replace_secret(lead, guess), 2)) for guess in (OLD, NEW))
 
     assert get_text(right, ".diff") == get_text(wrong, ".diff")
     assert "not compared" in get_text(wrong, ".diff")

@@ -8,7 +8,7 @@ from deadletters.notes import services as note_services
 from queues import Terminal, handles
 from tests.support.draining import drain
 from tests.support.editing import edit
-from tests.support.factories import create_letter, create_user
+from tests.support.factories import create_letter
 from tests.support.html import HTMX, get_form_data, get_text, select
 from tests.support.letter_page import submit
 from tests.support.urls import get_url
@@ -27,11 +27,6 @@ ACTIONS = {
     **STATE_ACTIONS,
     "assign": ("letter_assign", (), {"owner": "vera"}),
 }
-
-
-@pytest.fixture
-def lead():
-    return create_user("lea", "Leads")
 
 
 @pytest.fixture

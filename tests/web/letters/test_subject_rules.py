@@ -44,13 +44,13 @@ RULE = {"expression": "body.order_id", "subject_type": "order"}
 
 
 @pytest.fixture
-def lead():
+def staff_lead():
     return create_user("lea", "Leads", is_staff=True)
 
 
 @pytest.fixture
-def page(signed_in, lead):
-    return signed_in(lead)
+def page(signed_in, staff_lead):
+    return signed_in(staff_lead)
 
 
 def get_form_url(letter):
@@ -175,9 +175,9 @@ def test_masked_values_never_become_subjects(settings):
     assert get_subjects(letter) == ["a 1", "b 1"]
 
 
-def test_erased_subject_comes_back_only_with_a_new_letter(lead):
+def test_erased_subject_comes_back_only_with_a_new_letter(staff_lead):
     old, other = create_letter(), create_letter(payload='{"order_id": 7}')
-    report = erase_subject(user=lead, subject_type="order", subject_id="42", reason="request")
+    report = erase_subject(user=staff_lead, subject_type="order", subject_id="42", reason="request")
     assert report.state == "finished"
     new = create_letter(dead_lettered_at=timezone.now())
 
@@ -189,30 +189,30 @@ def test_erased_subject_comes_back_only_with_a_new_letter(lead):
     assert list(map(get_subjects, (old, other, new))) == [[], ["order 7"], ["order 42", "cart 42"]]
 
 
-def test_erasure_finds_the_letters_of_a_rule(lead):
+def test_erasure_finds_the_letters_of_a_rule(staff_lead):
     create_letter()
     add_rule()
     rollup.roll_up()
 
-    erase_subject(user=lead, subject_type="order", subject_id="42", reason="request")
+    erase_subject(user=staff_lead, subject_type="order", subject_id="42", reason="request")
 
     assert not DeadLetter.objects.exists()
 
 
-def test_erasure_finds_a_letter_that_is_not_indexed_yet(lead):
+def test_erasure_finds_a_letter_that_is_not_indexed_yet(staff_lead):
     add_rule()
     create_letter()
 
-    erase_subject(user=lead, subject_type="order", subject_id="42", reason="request")
+    erase_subject(user=staff_lead, subject_type="order", subject_id="42", reason="request")
 
     assert not DeadLetter.objects.exists()
 
 
-def test_erasure_does_not_start_before_the_rules_of_its_type_are_applied(lead, monkeypatch):
+def test_erasure_does_not_start_before_the_rules_of_its_type_are_applied(staff_lead, monkeypatch):
     add_rule()
     create_letter()
     monkeypatch.setattr("deadletters.erasure.services.MAX_UNSEEN", 0)
-    request = {"user": lead, "subject_id": "42", "reason": "request", "seconds": 60}
+    request = {"user": staff_lead, "subject_id": "42", "reason": "request", "seconds": 60}
 
     with pytest.raises(ValidationError, match="still being applied"):
         erase_subject(subject_type="order", **request)

@@ -17,7 +17,6 @@ from deadletters.models import DeadLetter, SubjectRule
 from deadletters.subjects.scan import continue_scan
 from queues.masking.text import MASK
 from tests.support.connectors import configure_memory_connector, recover_and_drain
-from tests.support.factories import create_user
 from tests.support.html import get_form_data, get_invalid_fields, get_text, select
 from tests.support.protocol import RemoteWorker
 from tests.support.urls import get_url
@@ -43,16 +42,6 @@ def memory(settings):
     return connector
 
 
-@pytest.fixture
-def lea(db):
-    return create_user("lea", "Leads")
-
-
-@pytest.fixture
-def lead(signed_in, lea):
-    return signed_in(lea)
-
-
 def add(memory, body=(ARGS, {"remember": True}, {}), **fields):
     defaults = {"type": "shop.login", "identity": "1", "headers": HEADERS, "parameters": PARAMETERS}
     return memory.add(body=body if isinstance(body, bytes) else json.dumps(body).encode(), **defaults | fields)
@@ -71,14 +60,14 @@ def run(*args):
 
 @pytest.mark.sweep
 @pytest.mark.parametrize("name", FORMATS)
-def test_call_is_shown_and_searched_with_its_secret_masked(memory, lead, name):
+def test_call_is_shown_and_searched_with_its_secret_masked(memory, lead_page, name):
     letter = add(memory, **FORMATS[name])
     update_index()
 
     def is_found(**params):
-        return str(letter.pk) in lead.get(get_url("letter_list"), params).text
+        return str(letter.pk) in lead_page.get(get_url("letter_list"), params).text
 
-    page, export = (lead.get(get_url(view, letter)) for view in ("letter_detail", "letter_export"))
+    page, export = (lead_page.get(get_url(view, letter)) for view in ("letter_detail", "letter_export"))
     exported = export.getvalue().decode()
     assert CALL in get_text(page, "#task")
     assert json.loads(exported)["call"] == CALL
@@ -97,12 +86,12 @@ def test_common_argument_is_reported_once_by_its_name():
     assert [finding.attribute for finding in findings] == ["arguments.currency=CHF"]
 
 
-def test_page_shows_the_worker_and_the_workflow(memory, lead):
+def test_page_shows_the_worker_and_the_workflow(memory, lead_page):
     canvas = {"chain": [{"task": "shop.last"}, {"task": "<i>next"}], "errbacks": [{"task": "shop.alert"}]}
     headers = {**HEADERS, "parent_id": "p-1", "root_id": "r-1", "group": "g-1", "group_index": 0}
     letter = add(memory, [[], {}, canvas], headers=headers, imported_from="celery@one", attempts=4)
 
-    page = lead.get(get_url("letter_detail", letter))
+    page = lead_page.get(get_url("letter_detail", letter))
 
     for expected in ("orders", "celery@one"):
         assert expected in get_text(page, "#details")
@@ -111,16 +100,16 @@ def test_page_shows_the_worker_and_the_workflow(memory, lead):
 
 
 @pytest.mark.parametrize("body", [b"\x80\x04", [[1], {}, {"chain": 1, "chord": [{"task": []}]}], [1], {"args": 1}])
-def test_task_with_an_odd_body_is_shown(memory, lead, body):
+def test_task_with_an_odd_body_is_shown(memory, lead_page, body):
     letter = add(memory, body, parameters="", headers={**HEADERS, "retries": "x", "root_id": [1], "group_index": {}})
 
-    assert select(lead.get(get_url("letter_detail", letter)), "#task")
+    assert select(lead_page.get(get_url("letter_detail", letter)), "#task")
 
 
-def test_other_messages_are_not_shown_as_tasks(memory, lead):
+def test_other_messages_are_not_shown_as_tasks(memory, lead_page):
     letter = add(memory, [[1], {}, {}], headers={}, parameters="")
 
-    assert not select(lead.get(get_url("letter_detail", letter)), "#task")
+    assert not select(lead_page.get(get_url("letter_detail", letter)), "#task")
 
 
 @pytest.mark.parametrize(
@@ -134,27 +123,29 @@ def test_other_messages_are_not_shown_as_tasks(memory, lead):
     ],
     ids=["task", "unreadable task", "partly hidden task", "decoded task", "other message"],
 )
-def test_payload_is_folded_only_if_it_has_no_notice_and_the_call_shows_its_arguments(memory, lead, fields, is_folded):
-    page = lead.get(get_url("letter_detail", add(memory, **fields)))
+def test_payload_is_folded_only_if_it_has_no_notice_and_the_call_shows_its_arguments(
+    memory, lead_page, fields, is_folded
+):
+    page = lead_page.get(get_url("letter_detail", add(memory, **fields)))
 
     assert bool(select(page, "#payload > :is(pre, [data-hidden])")) is not is_folded
 
 
-def test_argument_is_edited_by_name_and_the_names_are_not_sent(memory, lead, lea):
+def test_argument_is_edited_by_name_and_the_names_are_not_sent(memory, lead_page, lead):
     letter = add(memory)
 
     def submit(page, **data):
-        return lead.post(get_url("payload_edit", letter), get_form_data(page, ".payload-editor") | data)
+        return lead_page.post(get_url("payload_edit", letter), get_form_data(page, ".payload-editor") | data)
 
-    page = lead.get(get_url("payload_edit", letter))
+    page = lead_page.get(get_url("payload_edit", letter))
     refused = submit(page, argument_user="bob", step="preview")
     preview = submit(page, argument_order_id="43", reason="x", step="preview")
     submit(preview, step="save")
 
     assert get_invalid_fields(refused) == {"argument_user"}
     assert get_invalid_fields(submit(page, argument_order_id="43", payload="{", step="preview")) == {"payload"}
-    assert SECRET not in refused.text + preview.text + lead.get(get_url("payload_version", letter, 1)).text
-    recover_and_drain(letter, lea)
+    assert SECRET not in refused.text + preview.text + lead_page.get(get_url("payload_version", letter, 1)).text
+    recover_and_drain(letter, lead)
     (sent,) = memory.redelivered
     assert json.loads(sent.body) == [["ann", SECRET, 43], {"remember": True}, {}]
     assert "password" not in repr([sent.headers, sent.properties])
@@ -194,22 +185,22 @@ def test_patch_finds_arguments_by_name(operation, expected):
             patch.apply(body, PARAMETERS)
 
 
-def test_letter_keeps_the_first_names_that_it_gets(memory, lead, lea):
+def test_letter_keeps_the_first_names_that_it_gets(memory, lead_page, lead):
     letter = add(memory, parameters="", imported_from="old")
-    form = get_form_data(lead.get(get_url("payload_edit", letter)), ".payload-editor")
-    assert select(lead.get(get_url("letter_detail", letter)), "[data-unnamed]")
+    form = get_form_data(lead_page.get(get_url("payload_edit", letter)), ".payload-editor")
+    assert select(lead_page.get(get_url("letter_detail", letter)), "[data-unnamed]")
 
     for number, parameters in enumerate([PARAMETERS, "", "a, b, c"]):
         add(memory, parameters=parameters, failure_id=str(number), imported_from=f"worker-{number}")
-        assert SECRET not in edit.get_draft(dead_letter_id=letter.pk, user=lea).text
+        assert SECRET not in edit.get_draft(dead_letter_id=letter.pk, user=lead).text
 
     assert DeadLetter.objects.get().worker_name == "worker-2"
-    stale = lead.post(get_url("payload_edit", letter), form | {"step": "preview"})
+    stale = lead_page.post(get_url("payload_edit", letter), form | {"step": "preview"})
     assert SECRET not in get_form_data(stale, ".payload-editor")["payload"]
 
 
-def test_names_of_a_replacement_are_not_used(memory, lea):
-    letter = recover_and_drain(add(memory, parameters=""), lea)
+def test_names_of_a_replacement_are_not_used(memory, lead):
+    letter = recover_and_drain(add(memory, parameters=""), lead)
 
     memory.fail_again(memory.redelivered[0], type="shop.other", identity="1", parameters="x")
 

@@ -21,22 +21,17 @@ pytestmark = pytest.mark.django_db
 RETRYING = {"name": "ours", "source": "wh_inbox", "mode": "manual", "retries_after_deploy": "on"}
 
 
-@pytest.fixture
-def lead(signed_in):
-    return signed_in(create_user("lea", "Leads"))
-
-
 def run_build(build):
     report_worker("shop", generation=build, types=["shop.PlaceOrder"], perspectives={})
     builds.check()
 
 
 @pytest.mark.parametrize(("build", "state"), [("1.0", "on"), ("unversioned", "no_build")])
-def test_list_says_whether_a_deploy_retries(lead, build, state):
+def test_list_says_whether_a_deploy_retries(lead_page, build, state):
     run_build(build)
     create_policy()
 
-    cells = select(lead.get(get_url("policy_list")), "[data-deploy-retry]")
+    cells = select(lead_page.get(get_url("policy_list")), "[data-deploy-retry]")
 
     assert [cell["data-deploy-retry"] for cell in cells] == ["off", *[state] * 4]
 
@@ -50,33 +45,33 @@ def test_list_says_whether_a_deploy_retries(lead, build, state):
         ({"source": "", "cause": "imported"}, False),
     ],
 )
-def test_field_needs_the_built_in_queues_or_a_celery_source(lead, settings, values, is_saved):
+def test_field_needs_the_built_in_queues_or_a_celery_source(lead_page, settings, values, is_saved):
     configure_memory_connector(settings)
     RemoteWorker()
 
-    submit(lead, get_url("policy_add"), **RETRYING | values)
+    submit(lead_page, get_url("policy_add"), **RETRYING | values)
 
     assert RecoveryPolicy.objects.filter(name="ours", retries_after_deploy=True).exists() == is_saved
 
 
-def test_preview_counts_the_letters_that_are_retried_at_once(lead):
+def test_preview_counts_the_letters_that_are_retried_at_once(lead_page):
     policy = create_policy(message_type="shop.*", mode="manual")
     for build in ("1.0", "1.1", "1.1"):
         create_recent_letter(generation=build)
     run_build("1.0")
 
-    response = post(lead, get_url("policy_edit", policy), retries_after_deploy="on")
-    deletion = lead.get(get_url("policy_delete", policy))
+    response = post(lead_page, get_url("policy_edit", policy), retries_after_deploy="on")
+    deletion = lead_page.get(get_url("policy_delete", policy))
 
     assert select(response, "#policy-review")
     assert "2 letters are tried at once" in get_text(response, "#policy-letters")
     assert "2 letters are tried at once" in get_text(deletion, "main")
 
 
-def test_manual_policy_that_retries_does_not_override_one_that_sends_nothing(lead):
+def test_manual_policy_that_retries_does_not_override_one_that_sends_nothing(lead_page):
     create_policy(name="charges", message_type="*.charge", mode="manual")
 
-    submit(lead, get_url("policy_add"), **RETRYING)
+    submit(lead_page, get_url("policy_add"), **RETRYING)
 
     assert [policy.name for policy in RecoveryPolicy.objects.filter(is_default=False)] == ["charges", "ours"]
 

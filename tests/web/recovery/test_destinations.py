@@ -24,7 +24,7 @@ from queues.models import OutboxMessage
 from tests.support.api import APIClient, get_invalid_fields
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import build_message, configure_memory_connector
-from tests.support.factories import create_letter, create_user
+from tests.support.factories import create_letter
 from tests.support.html import get_form_data, get_text, select
 from tests.support.protocol import RemoteWorker
 from tests.support.runs import SINGLE_BATCH, reason_counts, start_run
@@ -38,11 +38,6 @@ BROKERS = {
     "rabbitmq": ("deadletters.contrib.rabbitmq.RabbitMQConnector", {"url": "amqp://127.0.0.1:1//"}),
     "sqs": ("deadletters.contrib.sqs.SQSConnector", {}),
 }
-
-
-@pytest.fixture
-def lea():
-    return create_user("lea", "Leads")
 
 
 @pytest.fixture
@@ -96,13 +91,13 @@ def test_letter_goes_where_it_failed_or_else_by_the_current_rules(configure, ope
     assert get_sent() == expected
 
 
-def test_choice_of_a_queue_clears_a_doubt_until_it_is_reset(configure, lea):
+def test_choice_of_a_queue_clears_a_doubt_until_it_is_reset(configure, lead):
     route = Route(guess="old", doubt="It may have failed in another queue.")
     message = build_message(destination="old", route=route, warnings=route.warnings, imported_from="errors")
     (stored,) = store_messages(get_connector("source"), [message])
 
     for destination, warnings in [("big", []), ("", [route.doubt])]:
-        services.choose_destination(dead_letter_id=stored.dead_letter_id, user=lea, destination=destination)
+        services.choose_destination(dead_letter_id=stored.dead_letter_id, user=lead, destination=destination)
         assert DeadLetter.objects.get().get_warnings() == warnings
 
 
@@ -127,9 +122,9 @@ def test_nothing_goes_to_another_queue_than_was_shown(configure, page, operator)
     assert (get_sent(), reason_counts(run_id)) == ([], {"changed": 1})
 
 
-def test_choice_for_a_letter_is_checked_audited_and_removable(configure, client, lea):
+def test_choice_for_a_letter_is_checked_audited_and_removable(configure, client, lead):
     letter = add_letter("shipping")
-    client.force_login(lea)
+    client.force_login(lead)
     url = get_url("letter_destination", letter)
 
     def choose(queue):
@@ -142,12 +137,12 @@ def test_choice_for_a_letter_is_checked_audited_and_removable(configure, client,
     assert entry.after == {"destination": "big"}
 
 
-def test_choice_for_a_run_reaches_only_the_letters_that_it_sends(configure, client, lea, operator):
+def test_choice_for_a_run_reaches_only_the_letters_that_it_sends(configure, client, lead, operator):
     letters = [add_letter(), add_letter("shipping"), add_letter(unrecoverable_reason="A part.")]
     held = add_letter("shipping")
-    services.change_letter(dead_letter_id=held.pk, user=lea, action="hold")
-    run = RecoveryRun.objects.get(pk=runs.prepare(user=lea, scope=Letters(ids=[each.pk for each in [*letters, held]])))
-    client.force_login(lea)
+    services.change_letter(dead_letter_id=held.pk, user=lead, action="hold")
+    run = RecoveryRun.objects.get(pk=runs.prepare(user=lead, scope=Letters(ids=[each.pk for each in [*letters, held]])))
+    client.force_login(lead)
 
     data = {"destination": "big", "row_version": run.row_version}
     assert "big" in get_text(client.post(get_url("run_destination", run), data, follow=True), ".run-facts")
@@ -156,7 +151,7 @@ def test_choice_for_a_run_reaches_only_the_letters_that_it_sends(configure, clie
     assert "shipping" in warning
     with pytest.raises(PermissionDenied):
         runs.start(user=operator, run_id=run.pk, plan=SINGLE_BATCH)
-    runs.start(user=lea, run_id=run.pk, plan=SINGLE_BATCH)
+    runs.start(user=lead, run_id=run.pk, plan=SINGLE_BATCH)
     dispatch_runs(AMPLE_SECONDS)
 
     assert get_sent() == ["big", "big"]
@@ -164,17 +159,17 @@ def test_choice_for_a_run_reaches_only_the_letters_that_it_sends(configure, clie
     assert DeadLetter.objects.get(recovery_status=RecoveryStatus.HELD).destination == "shipping"
 
 
-def test_choice_needs_one_source_that_has_queues(configure, lea):
+def test_choice_needs_one_source_that_has_queues(configure, lead):
     own = create_letter()
     for ids in ([own.pk], [own.pk, add_letter().pk]):
         with pytest.raises(ValidationError):
-            runs.prepare(user=lea, scope=Letters(ids=ids), destination="big")
+            runs.prepare(user=lead, scope=Letters(ids=ids), destination="big")
 
 
-def test_choice_survives_another_failure_of_the_original(settings, lea):
+def test_choice_survives_another_failure_of_the_original(settings, lead):
     memory = configure_memory_connector(settings)
     memory.add(destination="big")
-    services.choose_destination(dead_letter_id=memory.add(identity="a").pk, user=lea, destination="big")
+    services.choose_destination(dead_letter_id=memory.add(identity="a").pk, user=lead, destination="big")
 
     letter = memory.add(identity="a", failure_id="second")
 
@@ -182,9 +177,9 @@ def test_choice_survives_another_failure_of_the_original(settings, lea):
 
 
 @pytest.mark.parametrize("count", [1, 2])
-def test_command_refuses_an_unknown_queue_and_a_user_who_may_not_edit(configure, lea, operator, count):
+def test_command_refuses_an_unknown_queue_and_a_user_who_may_not_edit(configure, lead, operator, count):
     arguments = ["dead_letters", "recover", *(str(add_letter().pk) for _ in range(count)), "--yes"]
-    for user, queue in ((lea, "typo"), (operator, "big")):
+    for user, queue in ((lead, "typo"), (operator, "big")):
         with pytest.raises(CommandError):
             call_command(*arguments, "--to", queue, "--as", user.username)
     assert (get_sent(), RecoveryRun.objects.count()) == ([], 0)
@@ -207,11 +202,11 @@ def test_api_chooses_a_destination(configure):
 
 
 @pytest.mark.parametrize("is_consumed", [False, True])
-def test_recovering_letter_warns_while_nobody_consumes_its_queue(admin_client, lea, is_consumed):
+def test_recovering_letter_warns_while_nobody_consumes_its_queue(admin_client, lead, is_consumed):
     worker = RemoteWorker()
     letter = worker.fail(message_format="celery")
     worker.beat(destinations=[letter.destination if is_consumed else "other"])
-    assert services.recover(dead_letter_id=letter.pk, user=lea).is_sent
+    assert services.recover(dead_letter_id=letter.pk, user=lead).is_sent
 
     response = admin_client.get(letter.get_absolute_url())
 
@@ -221,12 +216,12 @@ def test_recovering_letter_warns_while_nobody_consumes_its_queue(admin_client, l
     assert not select(response, "[data-destination] a")
 
 
-def test_refused_choice_names_the_action(lea):
+def test_refused_choice_names_the_action(lead):
     letter = RemoteWorker().fail()
-    services.recover(dead_letter_id=letter.pk, user=lea)
+    services.recover(dead_letter_id=letter.pk, user=lead)
 
     with pytest.raises(ValidationError, match="Choose destination"):
-        services.choose_destination(dead_letter_id=letter.pk, user=lea, destination="")
+        services.choose_destination(dead_letter_id=letter.pk, user=lead, destination="")
 
 
 @pytest.mark.parametrize(("code", "hold_reason"), [("terminal", None), ("operator", "refused")])
@@ -248,11 +243,11 @@ def get_warning_codes():
     return [warning.code for warning in DeadLetter.objects.get().get_warning_details()]
 
 
-def test_letter_may_not_return_from_a_destination_that_was_chosen_before_its_run(configure, lea):
+def test_letter_may_not_return_from_a_destination_that_was_chosen_before_its_run(configure, lead):
     letter = add_letter("orders")
-    services.choose_destination(dead_letter_id=letter.pk, user=lea, destination="big")
+    services.choose_destination(dead_letter_id=letter.pk, user=lead, destination="big")
 
-    start_run(lea, Letters(ids=[letter.pk]))
+    start_run(lead, Letters(ids=[letter.pk]))
     dispatch_runs(AMPLE_SECONDS)
 
     assert get_warning_codes() == ["may_not_return"]
@@ -260,10 +255,10 @@ def test_letter_may_not_return_from_a_destination_that_was_chosen_before_its_run
 
 @pytest.mark.parametrize(("destination", "kind"), [("big", "needs_person"), ("orders", "automatic")])
 def test_policy_leaves_a_letter_to_an_operator_if_it_may_not_return_from_its_destination(
-    configure, lea, destination, kind
+    configure, lead, destination, kind
 ):
     letter = add_letter("orders")
-    services.choose_destination(dead_letter_id=letter.pk, user=lea, destination=destination)
+    services.choose_destination(dead_letter_id=letter.pk, user=lead, destination=destination)
     create_policy(source="source", message_type="", first_delay_seconds=0)
     update_groups()
     apply_policies([letter.pk])
@@ -276,11 +271,11 @@ def test_policy_leaves_a_letter_to_an_operator_if_it_may_not_return_from_its_des
 
 
 @pytest.mark.parametrize(("destination", "codes"), [("big", ["may_not_return"]), ("orders", [])])
-def test_letter_may_not_return_from_the_destination_of_its_run(configure, lea, destination, codes):
-    run_id = runs.prepare(user=lea, scope=Letters(ids=[add_letter("orders").pk]), destination=destination)
+def test_letter_may_not_return_from_the_destination_of_its_run(configure, lead, destination, codes):
+    run_id = runs.prepare(user=lead, scope=Letters(ids=[add_letter("orders").pk]), destination=destination)
     dispatch_runs(AMPLE_SECONDS)
 
-    runs.start(user=lea, run_id=run_id, plan=SINGLE_BATCH, count=1, acknowledge_warnings=True)
+    runs.start(user=lead, run_id=run_id, plan=SINGLE_BATCH, count=1, acknowledge_warnings=True)
     dispatch_runs(AMPLE_SECONDS)
 
     assert get_warning_codes() == codes

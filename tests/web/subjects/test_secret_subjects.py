@@ -31,7 +31,7 @@ SUBJECTS = [{"type": "person", "id": SSN}, {"type": "order", "id": "7001"}]
 
 
 @pytest.fixture
-def lead():
+def staff_lead():
     return create_user("lea", "Leads", is_staff=True)
 
 
@@ -49,11 +49,11 @@ def is_listed(subject_type, subject_id):
 
 
 @pytest.mark.parametrize("failures", [1, 2])
-def test_subject_is_masked_wherever_it_is_shown(signed_in, lead, failures):
+def test_subject_is_masked_wherever_it_is_shown(signed_in, staff_lead, failures):
     for _ in range(failures):
         letter = report()
     update_lists()
-    client, api = signed_in(lead), APIClient("Viewers")
+    client, api = signed_in(staff_lead), APIClient("Viewers")
     admin_url = reverse("admin:deadletters_deadletter_change", args=[letter.pk])
 
     for url in (letter.get_absolute_url(), "/", "/letters/", "/subjects/", "/subject/?type=order&id=7001", admin_url):
@@ -96,14 +96,14 @@ def test_guess_at_the_id_finds_no_retrying_message(handlers, page):
     assert "test.Check" in page.get("/subject/?type=order&id=7001").text
 
 
-def test_legal_hold_and_erasure_still_find_the_letter(lead):
+def test_legal_hold_and_erasure_still_find_the_letter(staff_lead):
     letter = report()
     update_lists()
     LegalHold.objects.create(subject_type="person", subject_id=SSN, reason="Lawsuit", placed_by="lea")
-    assert purge_letters(user=lead, dead_letter_ids=[letter.pk], reason="x").skipped
+    assert purge_letters(user=staff_lead, dead_letter_ids=[letter.pk], reason="x").skipped
     LegalHold.objects.all().delete()
 
-    erase_subject(user=lead, subject_type="person", subject_id=SSN, reason="Request", seconds=AMPLE_SECONDS)
+    erase_subject(user=staff_lead, subject_type="person", subject_id=SSN, reason="Request", seconds=AMPLE_SECONDS)
 
     assert not DeadLetter.objects.exists()
     assert not find_in_database(SSN)
@@ -119,9 +119,9 @@ def test_existing_subject_follows_the_masking_rules(settings):
         assert is_listed("customer", "ann@shop.example") == ("email" not in keys)
 
 
-def test_note_follows_a_subject_that_becomes_masked(page, lead, settings):
+def test_note_follows_a_subject_that_becomes_masked(page, staff_lead, settings):
     letter = create_letter(payload=json.dumps({"email": "ann-7"}), subjects=[("customer", "ann-7")])
-    add_subject_note(subject_type="customer", subject_id="ann-7", text="Refunded by hand", user=lead)
+    add_subject_note(subject_type="customer", subject_id="ann-7", text="Refunded by hand", user=staff_lead)
 
     settings.QUEUES = settings.QUEUES | {"MASK_KEYS": ["email"]}
     search_index.update_index()
@@ -130,10 +130,10 @@ def test_note_follows_a_subject_that_becomes_masked(page, lead, settings):
     assert "Refunded by hand" in page.get(letter.get_absolute_url()).text
 
 
-def test_note_on_a_subject_also_holds_the_letters_that_mask_it(lead):
+def test_note_on_a_subject_also_holds_the_letters_that_mask_it(staff_lead):
     report()
     create_letter(subjects=[("person", SSN)])
 
-    _note, hold = add_subject_note_and_hold(subject_type="person", subject_id=SSN, text="Refunded", user=lead)
+    _note, hold = add_subject_note_and_hold(subject_type="person", subject_id=SSN, text="Refunded", user=staff_lead)
 
     assert hold.held == 2
