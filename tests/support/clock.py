@@ -1,140 +1,81 @@
 """Simulate the passing of time, so that tests can keep the default attempts, delays and policies without waiting.
 
 The product uses the database's clock. `advance` therefore moves the stored timestamps into the past, which has the same
-effect as moving the clock forward. `Timeline` builds on it to simulate a worker and Celery beat minute by minute.
+effect as moving the clock forward.
 """
 
-from collections import defaultdict
-from dataclasses import dataclass
+from collections.abc import Iterable
 from datetime import timedelta
+from functools import cache
 
 from django.apps import apps
 from django.db import connection
-from django.db.models import DateTimeField
+from django.db.models import DateTimeField, Model, TextField
+from django.db.models.expressions import RawSQL
 
-from deadletters.contrib.alerts.channels import Notification
-from deadletters.contrib.alerts.findings import SUMMARY
-from deadletters.contrib.alerts.services import check_rules
-from deadletters.groups.refingerprint import update_groups
-from deadletters.recovery import builds
-from queues.core.sources import SOURCES
+from deadletters.models import DeadLetter, Generation, Occurrence, RecoveryItem, RecoveryRun, RecoveryToken
 from queues.db import execute
 from queues.routers import list_app_labels
 from queues.workers import circuits
-from tests.support.draining import drain
-from tests.support.waiting import run_schedule
+from tests.support.unrelated import SEEDED_MODELS, own
+
+RECOVERY_MODELS = (RecoveryRun, RecoveryItem, RecoveryToken, Occurrence, DeadLetter, Generation)
+"""The models whose timestamps decide when a policy recovers a letter."""
 
 # `advance` skips the audit log, which cannot be updated, and the hour and minute columns that are keys of counts.
 _FIXED_TABLES = ("deadletters_operator_actions",)
 _FIXED_COLUMNS = ("hour", "minute")
+_SHIFT = "<shift>"
+_ORIGIN_ASSIGNMENT = f"""
+origin = CASE WHEN origin ? 'imported_at'
+              THEN origin || jsonb_build_object('imported_at', (origin ->> 'imported_at')::timestamptz - {_SHIFT})
+              ELSE origin END
+"""
 
 
-def advance(**duration: float) -> None:
-    """Simulate that time has passed, by moving the stored timestamps into the past, as in `advance(minutes=5)`.
+def advance(duration: timedelta = timedelta(), *, only: Iterable[type[Model]] = (), **units: float) -> None:
+    """Simulate that time has passed, as in `advance(minutes=5)` or `advance(LEASE)`.
 
     Timestamps after the year 8000 stand for "never", and are left unchanged.
+
+    Args:
+        duration: The time that passes, unless it is given in `units`, which are those of `timedelta`.
+        only: Time passes only for these models. Beside a real worker, pass `RECOVERY_MODELS`, so that its leases and
+            heartbeats do not expire.
     """
-    age = timedelta(**duration)
-    # The delivery log is partitioned by month, and its rows may move into the previous month.
-    execute("SELECT queues_create_log_partitions(1, now() - interval '1 month')")
-    shift = f"interval '{age.total_seconds()} seconds'"
-    models = [model for label in list_app_labels() for model in apps.get_app_config(label).get_models()]
-    statements = []
-    for model in models:
-        opts = model._meta
-        columns = [
-            field.column
-            for field in opts.concrete_fields
-            if isinstance(field, DateTimeField) and field.column not in _FIXED_COLUMNS
-        ]
-        if columns and opts.managed and not opts.proxy and opts.db_table not in _FIXED_TABLES:
-            assignments = (
-                f"{name} = CASE WHEN {name} < '8000-01-01' THEN {name} - {shift} ELSE {name} END" for name in columns
-            )
-            statements.append(f"UPDATE {opts.db_table} SET {', '.join(assignments)}")
+    duration += timedelta(**units)
+    if not only:
+        # The delivery log is partitioned by month, and its rows may move into the previous month.
+        execute("SELECT queues_create_log_partitions(1, now() - interval '1 month')")
+        circuits.reset()  # The circuit breakers also keep suspensions in memory.
+    statements = ";".join(filter(None, map(_build_update, only or _list_models())))
     with connection.cursor() as cursor:
-        cursor.execute(";".join(statements))
-    circuits.reset()  # The circuit breakers also keep suspensions in memory, which the UPDATE cannot move.
+        cursor.execute(statements.replace(_SHIFT, f"interval '{duration.total_seconds()} seconds'"))
 
 
-@dataclass
-class Page:
-    """An incident in a paging service such as PagerDuty, with the notification that opened it.
+@cache
+def _build_update(model: type[Model]) -> str:
+    """Return a statement that moves back the timestamps of the test's own rows, or "" if the model has none."""
+    assignments = [
+        f"{name} = CASE WHEN {name} < '8000-01-01' THEN {name} - {_SHIFT} ELSE {name} END"
+        for field in model._meta.concrete_fields
+        if isinstance(field, DateTimeField) and (name := field.column) not in _FIXED_COLUMNS
+    ]
+    if not assignments:
+        return ""
+    if model is DeadLetter:
+        assignments.append(_ORIGIN_ASSIGNMENT)
+    statement = f"UPDATE {model._meta.db_table} SET {', '.join(assignments)}"
+    if model not in SEEDED_MODELS:
+        return statement
+    rows = own(model).values_list(RawSQL("ctid", [], TextField())).query
+    return f"{statement} WHERE ctid IN ({connection.ops.compose_sql(*rows.sql_with_params())})"
 
-    `opened_at` and `resolved_at` are minutes since the start of the `Timeline`.
-    """
 
-    notification: Notification
-    opened_at: int
-    resolved_at: int | None = None
-
-
-class Timeline:
-    """Simulates a worker and Celery beat minute by minute, and records the alert notifications that they send.
-
-    Attributes:
-        minute: The simulated minutes since the start.
-        sent: The `(minute, notification)` pairs of each alert channel, without the daily summaries.
-        summaries: The same pairs for the daily summaries of all channels.
-    """
-
-    def __init__(self) -> None:
-        self.minute = 0
-        self.sent: dict[str, list[tuple[int, Notification]]] = defaultdict(list)
-        self.summaries: list[tuple[int, Notification]] = []
-
-    def work(self) -> None:
-        """Drain the queues, group the new letters, and run automatic recovery and the alert rules once."""
-        for source in SOURCES:
-            drain(source)
-        update_groups()
-        builds.check()
-        run_schedule()
-        self.check()
-
-    def check(self) -> None:
-        """Check the alert rules, and record their notifications in `sent`."""
-        update_groups()
-        _, failed = check_rules(self.receive)
-        assert not failed
-
-    def receive(self, channel: str, notification: Notification) -> None:
-        inbox = self.summaries if notification.title.startswith(SUMMARY) else self.sent[channel]
-        inbox.append((self.minute, notification))
-
-    def run(self, minutes: int, each_step=lambda: None, *, step: int = 1) -> None:
-        """Simulate `minutes` minutes. Each step calls `each_step` and `work`, and then lets `step` minutes pass."""
-        for _ in range(minutes // step):
-            each_step()
-            self.work()
-            self.wait(step)
-
-    def wait(self, minutes: int) -> None:
-        advance(minutes=minutes)
-        self.minute += minutes
-
-    def get_titles(self, channel: str = "default") -> list[str]:
-        return [notification.title for _minute, notification in self.sent[channel]]
-
-    def get_pages(self) -> list[tuple[int, str]]:
-        """Return the minute and the action, "trigger" or "resolve", of each event that the pager has received."""
-        return [
-            (minute, "resolve" if notification.is_success else "trigger") for minute, notification in self.sent["pager"]
-        ]
-
-    def list_opened_pages(self) -> list[Page]:
-        """Return the incidents that the notifications have opened on the pager.
-
-        As in PagerDuty, a notification opens no new incident while another with the same key is still open.
-        """
-        pages = []
-        open_pages: dict[str, Page] = {}
-        for minute, notification in self.sent["pager"]:
-            is_open = notification.key in open_pages
-            if notification.is_success and is_open:
-                open_pages.pop(notification.key).resolved_at = minute
-            elif not notification.is_success and not is_open:
-                page = Page(notification, opened_at=minute)
-                open_pages[notification.key] = page
-                pages.append(page)
-        return pages
+def _list_models() -> list[type[Model]]:
+    return [
+        model
+        for label in list_app_labels()
+        for model in apps.get_app_config(label).get_models()
+        if model._meta.managed and not model._meta.proxy and model._meta.db_table not in _FIXED_TABLES
+    ]

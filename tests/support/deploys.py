@@ -18,8 +18,8 @@ from queues.db import execute
 from queues.models import ServiceInstance
 from queues.workers import heartbeat
 from tests.support.budgets import AMPLE_SECONDS
-from tests.support.clock import Timeline
 from tests.support.draining import drain
+from tests.support.timeline import Timeline
 
 ORDER = "test.PlaceOrder"
 MAX_ROUNDS = 500

@@ -78,6 +78,7 @@ _IS_UNRELATED: dict[type[Model], Q] = {
     StreamBlock: _HAS_UNRELATED_STREAM,
     Arrival: _HAS_UNRELATED_STREAM,
 }
+SEEDED_MODELS = {*_IS_UNRELATED, FailureGroup}
 
 
 class RowVersion(NamedTuple):

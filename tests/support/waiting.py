@@ -1,45 +1,19 @@
-"""Run automatic recovery step by step in a test. Time is simulated by moving stored timestamps into the past."""
+"""Run automatic recovery step by step in a test."""
 
 from datetime import timedelta
 from typing import Any
 
-from django.db.models import DateTimeField, F, JSONField
-from django.db.models.expressions import RawSQL
-
 from deadletters.models import (
-    DeadLetter,
-    Generation,
-    Occurrence,
-    RecoveryItem,
     RecoveryPolicy,
-    RecoveryRun,
-    RecoveryToken,
 )
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues.core.sources import INBOX, SOURCES
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.clock import advance
 from tests.support.draining import drain
 from tests.support.scheduling import scan
-from tests.support.unrelated import own
 
 MINUTE = timedelta(minutes=1)
-
-# Moves back the `imported_at` timestamp in the `origin` JSON of an imported letter.
-_ORIGIN_SQL = """
-CASE WHEN origin ? 'imported_at'
-     THEN origin || jsonb_build_object('imported_at', (origin ->> 'imported_at')::timestamptz - %s) ELSE origin END
-"""
-
-
-def pass_time(duration: timedelta) -> None:
-    """Simulate that `duration` has passed, by moving back the timestamps of letters, recovery runs and builds."""
-    for model in (RecoveryRun, RecoveryItem, RecoveryToken, Occurrence, DeadLetter, Generation):
-        values: dict[str, Any] = {
-            field.name: F(field.name) - duration for field in model._meta.fields if isinstance(field, DateTimeField)
-        }
-        if model is DeadLetter:
-            values["origin"] = RawSQL(_ORIGIN_SQL, [duration], JSONField())
-        own(model).update(**values)
 
 
 def settle() -> None:
@@ -66,6 +40,6 @@ def automate_imports(**fields: Any) -> RecoveryPolicy:
 def run_schedule(after: timedelta = timedelta()) -> None:
     """Let the time `after` pass, start the automatic recoveries that are due, and process their messages."""
     if after:
-        pass_time(after)
+        advance(after)
     scan()
     settle()

@@ -7,9 +7,9 @@ from tests.db.conftest import configure as configure
 from tests.db.conftest import operator as operator
 from tests.db.conftest import shop as shop
 from tests.db.conftest import sql as sql
-from tests.support.clock import Timeline
 from tests.support.notifications import PAGERDUTY
 from tests.support.projecting import delete_subscriptions
+from tests.support.timeline import Timeline
 
 
 @pytest.fixture

@@ -4,7 +4,6 @@ from datetime import timedelta
 from uuid import uuid4
 
 import pytest
-from django.db.models import DateTimeField, F
 from django.utils import timezone
 
 from deadletters.contrib.alerts import conditions
@@ -12,7 +11,6 @@ from deadletters.contrib.alerts.defaults import create_default_alert_rules
 from deadletters.contrib.alerts.incidents import assignment, changes, reading
 from deadletters.contrib.alerts.incidents import check as incident_check
 from deadletters.contrib.alerts.models import (
-    Alert,
     AlertKind,
     AlertRule,
     Incident,
@@ -29,19 +27,16 @@ from deadletters.models import (
     Decision,
     Disposition,
     FailureGroup,
-    FingerprintSource,
-    RecoveryItem,
     RecoveryPolicy,
-    RecoveryRun,
     RecoveryStatus,
     RunKind,
     RunState,
-    TaskCount,
 )
 from deadletters.models.letters import ALERT_MESSAGE_TYPE
 from queues import handles, send
 from queues.db import execute, fetch_all
 from tests.support.admin_rows import admin_url
+from tests.support.clock import advance
 from tests.support.connectors import configure_memory_connector
 from tests.support.factories import create_letter, create_run
 from tests.support.html import get_form_data
@@ -91,13 +86,7 @@ def use_rule(**fields):
 
 def pass_time(**duration):
     update_groups()
-    age = timedelta(**duration)
-    alert_models = (Alert, AlertRule, Incident, IncidentMessage)
-    for model in (*alert_models, DeadLetter, FailureGroup, FingerprintSource, RecoveryItem, RecoveryRun, TaskCount):
-        names = [
-            field.name for field in model._meta.fields if isinstance(field, DateTimeField) and field.name != "hour"
-        ]
-        model.objects.update(**{name: F(name) - age for name in names})
+    advance(**duration)
 
 
 def heal(orders):

@@ -15,7 +15,7 @@ from queues import Message, Terminal, handles, send
 from queues.models import ServiceInstance
 from queues.workers import heartbeat
 from tests.support.budgets import AMPLE_SECONDS
-from tests.support.clock import Timeline
+from tests.support.timeline import Timeline
 
 ORDER = "shop.PlaceOrder"
 CHARGE = "shop.ChargeCard"

@@ -28,13 +28,14 @@ from queues.models import OutboxMessage
 from tests.support import shell
 from tests.support.api import APIClient
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.clock import advance
 from tests.support.connectors import configure_memory_connector
 from tests.support.factories import create_user
 from tests.support.html import get_text, select
 from tests.support.protocol import RemoteWorker, check_workers, failure
 from tests.support.runs import start_run
 from tests.support.scheduling import refreshed
-from tests.support.waiting import MINUTE, pass_time
+from tests.support.waiting import MINUTE
 
 pytestmark = pytest.mark.django_db
 
@@ -46,11 +47,6 @@ PICKLE = {"properties": {"content_type": "application/x-python-serialize"}, "dec
 def worker():
     allow("mail.*")
     return RemoteWorker()
-
-
-@pytest.fixture
-def lea():
-    return create_user("lea", "Leads")
 
 
 def allow(pattern, **fields):
@@ -79,7 +75,7 @@ def get_decision(letter):
 
 def recover_by_policy(letter):
     update_groups()
-    pass_time(MINUTE)
+    advance(MINUTE)
     return fetch_value("SELECT deadletters_recover_letter(%s, 'schedule', true)", [letter.pk])
 
 
@@ -110,26 +106,26 @@ def test_later_report_cannot_replace_the_task_of_a_letter(worker, has_token):
     assert json.loads(refreshed(letter).metadata)["headers"]["task"] == letter.message_type == "mail.send"
 
 
-def test_reported_view_does_not_replace_a_body_that_can_be_decoded(worker, signed_in, lea):
+def test_reported_view_does_not_replace_a_body_that_can_be_decoded(worker, signed_in, lead):
     body = {"body": None, "body_base64": b64encode(msgpack.packb([["real"], {}, {}])).decode()}
     properties = {"content_type": "application/x-msgpack", "ContentType": "other"}
     letter = worker.fail(**task() | PICKLE | body | {"properties": properties})
 
-    assert 'mail.send("real")' in get_text(signed_in(lea).get(letter.get_absolute_url()), "#task")
+    assert 'mail.send("real")' in get_text(signed_in(lead).get(letter.get_absolute_url()), "#task")
 
 
 @pytest.mark.parametrize("body", ['{"args": ["real"]}', '{"task": "other", "kwargs": {}, "args": ["real"]}'])
-def test_hybrid_message_is_shown_as_a_worker_reads_it(worker, signed_in, lea, body):
+def test_hybrid_message_is_shown_as_a_worker_reads_it(worker, signed_in, lead, body):
     letter = worker.fail(**task() | {"body": body})
 
-    assert 'mail.send("real")' in get_text(signed_in(lea).get(letter.get_absolute_url()), "#task")
+    assert 'mail.send("real")' in get_text(signed_in(lead).get(letter.get_absolute_url()), "#task")
 
 
-def test_linked_task_is_shown_and_needs_a_policy(worker, signed_in, lea):
+def test_linked_task_is_shown_and_needs_a_policy(worker, signed_in, lead):
     worker.send(failure(**task(task_id="0")), failure(**task(errbacks=[REFUND])), failure(**task(task_id="2")))
     letter = DeadLetter.objects.get(next_recovery_at=None)
 
-    page = signed_in(lea).get(letter.get_absolute_url())
+    page = signed_in(lead).get(letter.get_absolute_url())
     assert "billing.refund on payments" in get_text(page, "#linked-tasks")
     assert select(page, "[data-manual]")
     assert select(page, "[data-wait=linked_task]")
@@ -154,29 +150,29 @@ def test_build_retry_needs_a_policy_for_a_linked_task(worker):
     assert builds.check() == 1
 
 
-def test_operator_can_recover_a_linked_task_without_a_policy(worker, lea):
+def test_operator_can_recover_a_linked_task_without_a_policy(worker, lead):
     letter = worker.fail(**task(chain=[REFUND]))
 
-    services.recover(user=lea, dead_letter_id=letter.pk)
+    services.recover(user=lead, dead_letter_id=letter.pk)
 
     assert len(worker.claim()) == 1
 
 
-def test_preview_names_linked_tasks_and_counts_unchecked_letters(worker, lea):
+def test_preview_names_linked_tasks_and_counts_unchecked_letters(worker, lead):
     worker.send(failure(**task(chord=REFUND)), failure(**task(task_id="2") | PICKLE), failure(**task(task_id="3")))
 
     risks = {
         risk.key: (risk.count, list(risk.names))
-        for risk in build_preview(start_run(lea, Matching(filters=LetterFilter()))).risks
+        for risk in build_preview(start_run(lead, Matching(filters=LetterFilter()))).risks
     }
 
     assert (risks["linked"], risks["unchecked"]) == ((1, ["billing.refund (payments)"]), (1, []))
 
 
-def test_api_and_command_have_the_notices_of_the_pages(worker, signed_in, lea):
+def test_api_and_command_have_the_notices_of_the_pages(worker, signed_in, lead):
     letter = worker.fail(**task(errbacks=[REFUND]), message_format="celery")
     worker.beat(destinations=["other"], routes={"mail.send": "other"})
-    api, client = APIClient("Operators"), signed_in(lea)
+    api, client = APIClient("Operators"), signed_in(lead)
     run_id = api.post("runs/", {"filter": {"status": "open"}}).json()["run_id"]
 
     risks = {risk["key"]: risk["names"] for risk in api.get(f"runs/{run_id}/preview/").json()["risks"]}
@@ -190,9 +186,9 @@ def test_api_and_command_have_the_notices_of_the_pages(worker, signed_in, lea):
     assert "billing.refund (payments)" in shell.run("recover", str(letter.pk), "--dry-run").err
 
 
-def test_pickle_is_marked_and_needs_a_policy_for_every_task(worker, signed_in, lea):
+def test_pickle_is_marked_and_needs_a_policy_for_every_task(worker, signed_in, lead):
     letter = worker.fail(**task() | PICKLE)
-    assert select(signed_in(lea).get(letter.get_absolute_url()), "[data-unchecked]")
+    assert select(signed_in(lead).get(letter.get_absolute_url()), "[data-unchecked]")
     assert get_decision(letter) is Decision.LINKED_TASK
 
     allow("")
@@ -212,24 +208,24 @@ def test_worker_with_the_database_is_believed_about_a_pickle(settings):
 
 
 @pytest.mark.parametrize("holds", [False, True])
-def test_revoking_can_hold_the_letters_of_the_source(worker, signed_in, lea, holds):
+def test_revoking_can_hold_the_letters_of_the_source(worker, signed_in, lead, holds):
     data = {"token_id": SourceToken.objects.get().pk, "hold_letters": holds}
     letter, other = worker.fail(**task()), RemoteWorker("shop").fail()
 
-    signed_in(lea).post(reverse("deadletters:source_revoke", args=["billing"]), data)
+    signed_in(lead).post(reverse("deadletters:source_revoke", args=["billing"]), data)
 
     assert worker.post("claims", {}).status_code == 401
     assert recover_by_policy(letter) == ("held" if holds else "sent")
     assert refreshed(other).recovery_status == RecoveryStatus.PENDING
 
 
-def test_holding_withdraws_the_recoveries_that_no_worker_has_claimed(worker, lea):
+def test_holding_withdraws_the_recoveries_that_no_worker_has_claimed(worker, lead):
     claimed, queued = (worker.fail(**task(task_id=task_id)) for task_id in "12")
     assert recover_by_policy(claimed) == "sent"
     assert len(worker.claim()) == 1
     assert recover_by_policy(queued) == "sent"
 
-    bulk.revoke_and_hold(user=lea, name="billing")
+    bulk.revoke_and_hold(user=lead, name="billing")
 
     assert OutboxMessage.objects.get().dead_letter_id == claimed.pk
     assert refreshed(queued).recovery_status == RecoveryStatus.HELD
@@ -244,7 +240,7 @@ def test_holding_needs_the_triage_permission(worker, signed_in):
     assert SourceToken.objects.valid().exists()
 
 
-def test_command_holds_more_letters_than_one_bulk_action(worker, lea, monkeypatch):
+def test_command_holds_more_letters_than_one_bulk_action(worker, lead, monkeypatch):
     monkeypatch.setattr(bulk, "MAX_LETTERS", 1)
     worker.send(failure(id="1"), failure(id="2"))
 

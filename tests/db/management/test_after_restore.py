@@ -28,13 +28,14 @@ from queues.core.sources import SOURCES
 from queues.db import fetch_value
 from tests.support import shell
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.clock import advance
 from tests.support.connectors import build_message, configure_memory_connector
 from tests.support.factories import create_user
 from tests.support.html import select_one
 from tests.support.protocol import RemoteWorker, acknowledgement, check_workers, failure
 from tests.support.runs import start_run
 from tests.support.scheduling import refreshed
-from tests.support.waiting import MINUTE, pass_time
+from tests.support.waiting import MINUTE
 
 pytestmark = pytest.mark.django_db
 
@@ -58,7 +59,7 @@ def log_connector(settings):
 
 def recover_by_policy(letter):
     update_groups()
-    pass_time(MINUTE)
+    advance(MINUTE)
     return fetch_value("SELECT deadletters_recover_letter(%s, 'schedule', true)", [letter.pk])
 
 

@@ -12,8 +12,8 @@ from queues import send, testing
 from queues.core.outcomes import ErrorAction, classify_error
 from queues.models import InboxMessage
 from queues.perspectives import subscribe
-from tests.support.clock import Timeline
 from tests.support.host_project import read_guide_block
+from tests.support.timeline import Timeline
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("handlers")]
 

@@ -20,11 +20,12 @@ from deadletters.models.recovery import PolicyMode
 from queues import Terminal, handles, send, testing
 from queues.core.outcomes import FailureReason
 from queues.models import InboxMessage
-from tests.support.clock import Timeline, advance
+from tests.support.clock import advance
 from tests.support.deploys import ORDER, Shop
 from tests.support.host_project import read_guide_block
 from tests.support.locking import run_concurrently
 from tests.support.threads import TIMEOUT, drain_threaded
+from tests.support.timeline import Timeline
 from tests.support.waiting import create_policy
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("handlers")]

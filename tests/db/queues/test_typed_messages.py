@@ -32,8 +32,8 @@ from queues import (
 )
 from queues.models import InboxMessage
 from queues.tasks import send as send_task
-from tests.support.clock import Timeline
 from tests.support.host_project import ROOT, read_guide_block
+from tests.support.timeline import Timeline
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("handlers")]
 

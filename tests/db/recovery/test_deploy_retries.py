@@ -27,10 +27,11 @@ from queues.store.controls import database_now
 from queues.workers import heartbeat
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.claims import report_worker
+from tests.support.clock import RECOVERY_MODELS, advance
 from tests.support.draining import drain
 from tests.support.factories import create_recent_letter
 from tests.support.failing_tasks import DIED, RAISED, ShopWorker, add_policy, get_decision
-from tests.support.waiting import MINUTE, create_policy, pass_time, run_schedule
+from tests.support.waiting import MINUTE, create_policy, run_schedule
 
 pytestmark = pytest.mark.django_db
 
@@ -59,7 +60,8 @@ class Shop:
 
     def wait(self, minutes=3):
         for _ in range(minutes):
-            run_schedule(after=MINUTE)
+            advance(MINUTE, only=RECOVERY_MODELS)  # The reported workers stay alive.
+            run_schedule()
             builds.check()
             use_attempts()
 
@@ -365,7 +367,7 @@ def test_deploy_sends_only_the_newest_periodic_call(worker, policy):
     for task_id in "abc":
         headers = {"task": "mail.send", "id": task_id, PERIODIC_HEADER: task_id}
         newest = worker.fail_task(task_id, message_format="celery", headers=headers, body="[[], {}, {}]", build="1")
-    pass_time(MINUTE)
+    advance(MINUTE)
 
     deploy_celery(worker, "2")
 

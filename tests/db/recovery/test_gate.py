@@ -31,6 +31,7 @@ from deadletters.recovery.waits import WaitKind, get_wait
 from queues import Terminal, send
 from queues.db import execute
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.clock import advance
 from tests.support.connectors import configure_memory_connector
 from tests.support.factories import create_letter, create_run
 from tests.support.failing_tasks import RAISED, ShopWorker, add_policy
@@ -39,7 +40,7 @@ from tests.support.rows import move_with_sql
 from tests.support.runs import OrderHandler, dead_letter_messages, drain_past_letters, item_counts
 from tests.support.sources import DESTINATION, QUEUES, create_driver
 from tests.support.unrelated import own
-from tests.support.waiting import MINUTE, create_policy, pass_time, run_schedule, settle
+from tests.support.waiting import MINUTE, create_policy, run_schedule, settle
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
@@ -292,7 +293,7 @@ def test_source_without_receipts_opens_its_gate_if_the_canary_stays_away(setting
     if comes_back:
         connector.fail_again(connector.redelivered[0])
 
-    pass_time(timedelta(seconds=conf().observation_seconds))
+    advance(seconds=conf().observation_seconds)
     run_import(connector)
     settle()
 

@@ -22,8 +22,9 @@ from deadletters.recovery import pausing
 from queues import Terminal
 from queues.core.registry import registry
 from queues.store.controls import database_now
-from tests.support.clock import Timeline, advance
+from tests.support.clock import advance
 from tests.support.deploys import BUG, Shop
+from tests.support.timeline import Timeline
 
 # Each example is rolled back.
 pytestmark = [pytest.mark.slow, pytest.mark.essential, pytest.mark.django_db(transaction=True)]

@@ -7,9 +7,10 @@ from deadletters.contrib.alerts.models import AlertRule
 from deadletters.letters.services import change_letter
 from deadletters.lifecycle.rules import OPEN, RECOVERED
 from deadletters.models import DeadLetter, Decision
-from tests.support.clock import Timeline
+from tests.support.clock import advance
 from tests.support.failing_tasks import RAISED, ShopWorker, add_policy, get_decision
-from tests.support.waiting import MINUTE, pass_time, run_schedule
+from tests.support.timeline import Timeline
+from tests.support.waiting import MINUTE, run_schedule
 
 pytestmark = pytest.mark.django_db
 
@@ -74,7 +75,7 @@ def test_calls_that_keep_failing_reach_no_limit_but_call_an_operator_after_the_h
 def test_call_that_is_still_in_its_first_delay_does_not_run_again_after_a_success(worker):
     add_policy(first_delay_seconds=60)
     fail_calls(worker, "0")
-    pass_time(MINUTE)
+    advance(MINUTE)
     fail_calls(worker, "1")
 
     sends = worker.work() + worker.work(after=2 * MINUTE)

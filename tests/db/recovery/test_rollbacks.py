@@ -21,8 +21,9 @@ from queues.models import InboxMessage, ServiceInstance
 from queues.store.controls import database_now
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.claims import report_worker
-from tests.support.clock import Timeline, advance
+from tests.support.clock import advance
 from tests.support.deploys import BUG, ORDER, Shop
+from tests.support.timeline import Timeline
 
 pytestmark = pytest.mark.django_db
 

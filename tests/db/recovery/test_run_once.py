@@ -7,9 +7,9 @@ from deadletters.models import DeadLetter
 from queues import Terminal, handles, send
 from queues.core.outcomes import FailureReason
 from queues.models import InboxMessage
-from tests.support.clock import Timeline
 from tests.support.deploys import BUG, ORDER, Shop
 from tests.support.failing_tasks import get_decision
+from tests.support.timeline import Timeline
 from tests.support.waiting import create_policy
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("handlers")]

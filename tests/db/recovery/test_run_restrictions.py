@@ -21,10 +21,11 @@ from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs
 from queues.models import InboxMessage
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.clock import advance
 from tests.support.locking import run_concurrently, wait_for_lock_waiter
 from tests.support.runs import ALL_LETTERS, dead_letter_messages, drain_inbox, item_counts, reason_counts
 from tests.support.scheduling import scan
-from tests.support.waiting import MINUTE, pass_time
+from tests.support.waiting import MINUTE
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("automatic_default")]
 
@@ -60,7 +61,7 @@ def start(kind, user, **options):
     return run_id
 
 
-def advance():
+def advance_runs():
     dispatch_runs(AMPLE_SECONDS)
     InboxMessage.objects.update(only_generation=None)
     drain_inbox()
@@ -68,7 +69,7 @@ def advance():
 
 def finish(run_id):
     for _ in range(10):
-        advance()
+        advance_runs()
         if runs.get_run(run_id).state == RunState.FINISHED:
             return item_counts(run_id)
     raise AssertionError("the run does not end")
@@ -78,7 +79,7 @@ def finish(run_id):
 @pytest.mark.parametrize("kind", KINDS)
 def test_hold_of_the_group_stops_a_run_that_has_started(group, lead, kind):
     run_id = start(kind, lead)
-    advance()
+    advance_runs()
 
     change_group(group_id=group.pk, user=lead, changes=HOLD)
 
@@ -90,7 +91,7 @@ def test_hold_of_the_group_stops_a_run_that_has_started(group, lead, kind):
 @pytest.mark.parametrize("kind", KINDS)
 def test_mute_does_not_stop_a_run(group, lead, kind):
     run_id = start(kind, lead)
-    advance()
+    advance_runs()
 
     change_group(group_id=group.pk, user=lead, changes={"muted_until": timezone.now() + timedelta(days=1)})
 
@@ -101,7 +102,7 @@ def test_mute_does_not_stop_a_run(group, lead, kind):
 @pytest.mark.parametrize("kind", ["including held", "schedule"])
 def test_decision_on_selected_letters_spares_the_others(group, lead, kind):
     run_id = start(kind, lead)
-    advance()
+    advance_runs()
     ids = DeadLetter.objects.filter(recovered_at=None).values_list("pk", flat=True)[:3]
 
     bulk_triage(user=lead, ids=ids, action="hold", description="a subject")
@@ -121,7 +122,7 @@ def test_manual_run_overrides_an_earlier_hold_only_on_request(group, lead, kind,
 def test_hold_for_other_sources_stops_nothing(group, lead, kind):
     run_id = start(kind, lead)
     FailureGroup.objects.update(held_at=timezone.now(), held_sources=["wh_outbox"], **HOLD)
-    advance()
+    advance_runs()
 
     assert finish(run_id) == {"recovered": 6}
 
@@ -179,7 +180,7 @@ def test_hold_waits_for_the_step_that_is_sending_and_takes_its_recovery_back(gro
     run_concurrently(step, hold)
 
     assert not InboxMessage.objects.exists()
-    pass_time(MINUTE)
+    advance(MINUTE)
     assert finish(run_id) == {"skipped": 6}
 
 

@@ -11,11 +11,11 @@ from deadletters.models import DeadLetter, FailureGroup
 from deadletters.notes.services import add_note_and_hold
 from deadletters.recovery.plan import Duplicates, Plan
 from queues import tasks
-from tests.support.clock import Timeline
 from tests.support.deploys import BUG, ORDER, Shop
 from tests.support.failing_tasks import get_decision
 from tests.support.html import get_text
 from tests.support.runs import run_to_completion, start_run
+from tests.support.timeline import Timeline
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("handlers")]
 

@@ -17,11 +17,12 @@ from deadletters.schedule import RECOVERY_SCHEDULE
 from queues import send
 from queues.workers.schedule import create_database_entries
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.clock import advance
 from tests.support.failing_tasks import RAISED, ShopWorker, add_policy, get_decision
 from tests.support.runs import ALL_LETTERS, SINGLE_BATCH, dead_letter_messages, drain_inbox, item_counts
 from tests.support.scheduling import scan
 from tests.support.unrelated import own
-from tests.support.waiting import MINUTE, create_policy, pass_time, run_schedule, settle
+from tests.support.waiting import MINUTE, create_policy, run_schedule, settle
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
@@ -130,7 +131,7 @@ def test_deleting_a_policy_stops_the_letters_that_wait_at_its_gate(shop, operato
     shop.fix()
 
     delete_policy(operator)
-    pass_time(MINUTE)
+    advance(MINUTE)
     settle()
 
     assert shop.payloads == []
@@ -242,7 +243,7 @@ def test_interruption_does_not_use_up_the_day(shop, operator, is_paused):
         services.resume(user=operator, run_id=run_id)
     else:
         entry.update(enabled=False)
-        pass_time(timedelta(hours=60))
+        advance(hours=60)
         settle()
         entry.update(enabled=True)
     assert shop.payloads == []

@@ -14,9 +14,9 @@ from queues.core.sources import INBOX, OUTBOX
 from queues.db import fetch_all
 from queues.models import InboxMessage, OutboxMessage, StreamBlock
 from queues.transports.inbox import InboxTransport
-from tests.support.clock import Timeline
 from tests.support.deploys import BUG, ORDER, Shop
 from tests.support.draining import drain
+from tests.support.timeline import Timeline
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("handlers")]
 

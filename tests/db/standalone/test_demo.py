@@ -22,8 +22,8 @@ from deadletters.standalone.demo.tasks import award_loyalty_points, book_revenue
 from deadletters.web.overview.backlog import MAX_GROUPS, get_backlog
 from queues import attribution, send
 from queues.maintenance.stats import get_stats
-from tests.support.clock import Timeline
 from tests.support.draining import drain
+from tests.support.timeline import Timeline
 
 pytestmark = pytest.mark.django_db
 

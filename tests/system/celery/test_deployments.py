@@ -17,9 +17,10 @@ from deadletters.recovery.preview import build_preview
 from deadletters.recovery.services import prepare
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.client_wheel import OLDEST_RELEASE
+from tests.support.clock import RECOVERY_MODELS, advance
 from tests.support.factories import create_user
 from tests.support.programs import skip_or_fail
-from tests.support.waiting import MINUTE, pass_time
+from tests.support.waiting import MINUTE
 from tests.support.workers import ROOT, eventually
 from tests.system.celery.setups import Setup
 
@@ -224,7 +225,7 @@ def test_calls_of_a_sender_that_was_deployed_first_are_recovered_as_it_meant_the
         return get_letters()["keyword"]
 
     eventually(lambda: apply_policy().hold_reason == "needs_build", "the old worker refuses")
-    pass_time(MINUTE)
+    advance(MINUTE, only=RECOVERY_MODELS)
     deployment.upgrade()
     deployment.fix()
 

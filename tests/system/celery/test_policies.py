@@ -13,8 +13,9 @@ from deadletters.models import DeadLetter, Decision, PolicyMode, RecoveryStatus
 from deadletters.recovery import timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.clock import RECOVERY_MODELS, advance
 from tests.support.scheduling import refreshed, scan
-from tests.support.waiting import MINUTE, create_policy, pass_time
+from tests.support.waiting import MINUTE, create_policy
 from tests.support.workers import eventually
 from tests.system.celery.setups import Setup
 from tests.system.celery.test_incidents import Project
@@ -25,7 +26,7 @@ RECOVERING = DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERING
 
 
 def queue_due_letters(after):
-    pass_time(after)
+    advance(after, only=RECOVERY_MODELS)
     scan()
     dispatch_runs(AMPLE_SECONDS)
 
@@ -110,7 +111,7 @@ def test_run_goes_on_without_an_operator_if_a_killed_worker_had_prefetched_its_c
 
         project.deployment.stop_worker()
         for _ in range(2):
-            pass_time(timedelta(hours=1))
+            advance(hours=1, only=RECOVERY_MODELS)
             timeouts.sweep()
             send_due_letters(project, after=timedelta())
         assert get_decision(canary).is_automatic

@@ -10,10 +10,11 @@ from deadletters.contrib.alerts.defaults import create_default_alert_rules
 from deadletters.models import DeadLetter, PolicyMode, RecoveryStatus
 from queues.core.sources import OUTBOX
 from queues.maintenance import job_runner
+from tests.support.clock import RECOVERY_MODELS, advance
 from tests.support.draining import drain
 from tests.support.launcher import get_free_port
 from tests.support.notifications import get_gist, receive_mail, receive_webhooks
-from tests.support.waiting import MINUTE, create_policy, pass_time
+from tests.support.waiting import MINUTE, create_policy
 from tests.support.workers import TIMEOUT, eventually
 from tests.system.celery.setups import Setup
 
@@ -66,7 +67,7 @@ class Night:
         with socket.create_server(("127.0.0.1", self.port)) as server:
             server.settimeout(TIMEOUT)
             self.send(MAIL_TASK, name)
-            pass_time(MINUTE)
+            advance(MINUTE, only=RECOVERY_MODELS)
             run_periodic_work()
             with server.accept()[0], server.accept()[0]:
                 self.wait_for_deliveries("acknowledged")
@@ -79,7 +80,7 @@ class Night:
         """Return the recipients of the mails that arrive."""
         with receive_mail(self.port) as (_url, mails):
             for _ in range(MINUTES_TO_FINISH):
-                pass_time(MINUTE)
+                advance(MINUTE, only=RECOVERY_MODELS)
                 self.settle()
         return sorted(mail["To"].partition("@")[0] for mail in mails)
 

@@ -1,7 +1,5 @@
 """The default policies, with real drainers."""
 
-from datetime import timedelta
-
 import pytest
 from django.utils import timezone
 
@@ -11,9 +9,9 @@ from deadletters.models import DeadLetter, Decision
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues import append_event
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.clock import RECOVERY_MODELS, advance
 from tests.support.factories import create_user
 from tests.support.scheduling import scan
-from tests.support.waiting import pass_time
 
 pytestmark = pytest.mark.slow
 
@@ -25,7 +23,7 @@ def test_event_that_fails_through_a_long_outage_is_held_and_can_be_applied_in_or
 
     for hours in (2, 2, 2, 24, 24):
         assert shop.drainer("perspectives").wait() == 0, shop.log()
-        pass_time(timedelta(hours=hours))
+        advance(hours=hours, only=RECOVERY_MODELS)
         scan()
         dispatch_runs(AMPLE_SECONDS)
 

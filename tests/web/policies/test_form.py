@@ -1,6 +1,5 @@
 """Adding, changing and deleting a policy. Each test runs on the Policies page and in the admin."""
 
-from datetime import timedelta
 from uuid import uuid4
 
 import pytest
@@ -22,13 +21,13 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from tests.support import policy_forms
 from tests.support.admin_rows import admin_url
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.clock import advance
 from tests.support.factories import create_letter, create_user
 from tests.support.html import HTMX, get_form_data, get_text, select
 from tests.support.policy_forms import FORM
 from tests.support.protocol import RemoteWorker, with_warnings
 from tests.support.scheduling import refreshed, scan
 from tests.support.urls import get_url
-from tests.support.waiting import pass_time
 
 pytestmark = pytest.mark.django_db
 
@@ -263,7 +262,7 @@ def delete_in_bulk(editor, policy):
 def test_stopping_automation_cancels_queued_recoveries_at_once(editor, worker, letter, stop):
     editor.save()
     policy_updates.process_updates(seconds=AMPLE_SECONDS)
-    pass_time(timedelta(minutes=2))
+    advance(minutes=2)
     scan()
     dispatch_runs(AMPLE_SECONDS)
     assert refreshed(letter).recovery_status == RecoveryStatus.RECOVERING

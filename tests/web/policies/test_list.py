@@ -1,7 +1,6 @@
 """The list of policies: their order, and what each has done."""
 
 from concurrent.futures import ThreadPoolExecutor
-from datetime import timedelta
 from threading import Barrier
 
 import pytest
@@ -16,13 +15,13 @@ from deadletters.recovery.policies import services
 from deadletters.recovery.policies.preview import count_sends
 from queues.db import fetch_value
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.clock import advance
 from tests.support.factories import create_user
 from tests.support.html import get_form_data, get_text, select
 from tests.support.policy_forms import submit
 from tests.support.protocol import RemoteWorker, receipt
 from tests.support.scheduling import refreshed, scan
 from tests.support.urls import get_url
-from tests.support.waiting import pass_time
 
 pytestmark = pytest.mark.django_db
 
@@ -51,7 +50,7 @@ def move(client, name, direction, page=None):
 
 def send_due():
     policy_updates.process_updates(seconds=AMPLE_SECONDS)
-    pass_time(timedelta(minutes=2))
+    advance(minutes=2)
     scan()
     dispatch_runs(AMPLE_SECONDS)
 
@@ -130,7 +129,7 @@ def test_sends_count_for_the_policy_that_made_them(client):
     assert get_text(response, f"#policy-{policy.pk} [data-activity]") == "1 sent All recovered"
     assert get_text(response, f"#policy-{later.pk} [data-activity]") == "No recoveries"
     assert get_text(response, f"#policy-{later.pk} [data-open]") == "1"
-    pass_time(timedelta(days=8))
+    advance(days=8)
     assert get_text(client.get(get_url("policy_list")), f"#policy-{policy.pk} [data-activity]") == "No recoveries"
 
 

@@ -24,9 +24,10 @@ from deadletters.recovery.queries.letter_waits import get_eta, get_wait
 from queues import Delay, Terminal, handles, send
 from queues.db import fetch_value
 from queues.models import InboxMessage, OutboxMessage
-from tests.support import protocol, shell, waiting
+from tests.support import protocol, shell
 from tests.support.api import APIClient
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.clock import advance
 from tests.support.draining import drain
 from tests.support.html import get_form_data, select_one
 from tests.support.protocol import RemoteWorker, acknowledgement, failure, receipt, retry
@@ -149,7 +150,7 @@ def test_retrying_canary_is_not_replaced(worker, start, options):
     (recovery,) = worker.claim()
     worker.send(retry(recovery["token"], DUE_AT))
 
-    waiting.pass_time(2 * HOUR)
+    advance(2 * HOUR)
     timeouts.sweep()
     dispatch_runs(AMPLE_SECONDS)
     assert (item_counts(run.pk), waits.get_wait(run).kind) == ({"sent": 1, "waiting": 1}, "retry")
@@ -298,7 +299,7 @@ def test_policy_sends_a_task_that_is_due_before_one_that_waits_for_its_eta(worke
     due = fail_task(worker)
     rollup.roll_up()
     for _ in range(2):
-        waiting.pass_time(HOUR / 30)
+        advance(HOUR / 30)
         scan()
         dispatch_runs(AMPLE_SECONDS)
 

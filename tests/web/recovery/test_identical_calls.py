@@ -38,9 +38,10 @@ from queues import NewMessage, send_many
 from queues.conf import conf
 from queues.core.payloads import encode_bytes
 from queues.db import execute
-from tests.support import shell, waiting
+from tests.support import shell
 from tests.support.api import APIClient
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.clock import advance
 from tests.support.connectors import configure_memory_connector
 from tests.support.factories import create_user
 from tests.support.html import get_form_data, select
@@ -225,7 +226,7 @@ def test_the_others_stay_open_after_an_unknown_outcome(worker, operator, plan):
     add(worker, "abc")
     run_id = start_run(operator, LETTERS, plan)
     publish(worker)
-    waiting.pass_time(timedelta(hours=2))
+    advance(hours=2)
     timeouts.sweep()
 
     assert finish(worker) == []
@@ -236,7 +237,7 @@ def test_the_others_stay_open_after_an_unknown_outcome(worker, operator, plan):
 def time_out(worker, operator, letter):
     start_run(operator, Letters(ids=[letter.pk]))
     publish(worker)
-    waiting.pass_time(timedelta(hours=2))
+    advance(hours=2)
     timeouts.sweep()
 
 
@@ -292,7 +293,7 @@ def test_the_newest_can_be_a_slow_canary(worker, operator):
     add(worker, "ab")
     start_run(operator, LETTERS, Plan(duplicates="newest"))
     (recovery,) = publish(worker)
-    waiting.pass_time(timedelta(minutes=20))
+    advance(minutes=20)
     timeouts.sweep()
     dispatch_runs(AMPLE_SECONDS)
 

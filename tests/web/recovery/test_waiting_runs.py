@@ -17,12 +17,13 @@ from deadletters.schedule import RECOVERY_SCHEDULE
 from tests.support import shell
 from tests.support.api import APIClient
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.clock import advance
 from tests.support.factories import create_letter, create_run
 from tests.support.html import HTMX, get_form_data, get_links, get_text, select
 from tests.support.runs import OrderHandler, dead_letter_messages, start_run
 from tests.support.scheduling import scan
 from tests.support.urls import get_url
-from tests.support.waiting import MINUTE, create_policy, pass_time, run_schedule, settle
+from tests.support.waiting import MINUTE, create_policy, run_schedule, settle
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("automatic_default")]
 
@@ -100,7 +101,7 @@ def test_run_of_a_policy_shows_no_options_and_no_deadline(page, run):
 def test_run_promises_no_canary_while_no_letter_is_due(page, run):
     DeadLetter.objects.update(recovery_attempts=8)
     for _ in range(2):
-        pass_time(MINUTE)
+        advance(MINUTE)
         settle()
 
     response = page.get(run.get_absolute_url())
@@ -128,7 +129,7 @@ def test_stopping_the_run_of_a_policy_says_that_its_letters_are_held(page, run):
 
 @pytest.mark.parametrize("interface", ["page", "api", "command"])
 def test_pause_cancels_a_queued_canary(page, run, interface):
-    pass_time(MINUTE)
+    advance(MINUTE)
     dispatch_runs(AMPLE_SECONDS)
 
     if interface == "page":
