@@ -40,7 +40,7 @@ _AFFECTED_BY_SCHEDULE = (
 
 
 class LetterDecision(NamedTuple):
-    """What one letter is waiting for, and when and under which policy it will be recovered.
+    """The reason why a letter waits, and the time and the policy of its next recovery.
 
     Attributes:
         decision: Why the letter waits.

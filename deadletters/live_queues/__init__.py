@@ -1,4 +1,4 @@
-"""What operators do with the live queues: queued messages, pauses, blocked streams, destinations and workers.
+"""Operators' views of the live queues and actions on them: messages, pauses, blocked streams, destinations and workers.
 
 Start with `services`, which acts on one message or stream. `bulk` acts on many messages, `pauses` pauses and resumes
 processing, and `subscriptions` retires perspectives and hooks whose code is gone. `queries/` provides the data for the

@@ -28,7 +28,7 @@ POLICY_CAUSES = (*map(str, Cause), EXPIRED_CAUSE)
 
 
 class PolicyMode(models.TextChoices):
-    """What a policy does with the letters that it matches."""
+    """The way in which a policy treats the letters that it matches."""
 
     MANUAL = "manual", gettext_lazy("Manual")
     RECOVER = "recover", gettext_lazy("Recover failures")

@@ -32,7 +32,7 @@ _REASONS = {
 
 @dataclass(frozen=True, kw_only=True)
 class Forecast:
-    """What a run would do with its waiting letters.
+    """The predicted outcomes of a run's waiting letters.
 
     Attributes:
         count: The number of letters to send.

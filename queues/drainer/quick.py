@@ -19,7 +19,7 @@ THOROUGH_SECONDS = 1
 
 
 class RecentDrains:
-    """What the drains of a process leave for its next quick drain.
+    """The state that the drains of a process leave for its next quick drain.
 
     Attributes:
         counter: Holds the counts of quick drains, for at most THOROUGH_SECONDS.

@@ -31,7 +31,7 @@ The delay avoids a false alarm after an outage, when beat may reconnect later th
 
 @dataclass(frozen=True, kw_only=True)
 class BeatState:
-    """What the workers know about beat at the database time `now`.
+    """The state of Celery beat, as the workers know it at the database time `now`.
 
     Attributes:
         last_tick_at: When a worker last received a tick from beat. The column is `succeeded_at`.

@@ -1,4 +1,4 @@
-r"""Say which words of an error could be secrets from a document that was too large to mask in full.
+r"""Find the words of an error that could be secrets from a document that was too large to mask in full.
 
 Finding a document's secrets takes far longer than parsing it. `Unexamined` therefore answers two cheaper questions, for
 which it reads the document as plain text: which words its values contain, and whether it has any sign of a secret.

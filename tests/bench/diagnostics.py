@@ -1,4 +1,4 @@
-"""What the log and the variables of an attempt cost: each level of DIAGNOSTICS, against "off"."""
+"""The cost of an attempt's log and variables: each level of DIAGNOSTICS, against "off"."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""What a large message costs when it fails: the worker's CPU time against a success, and its page against a small one.
+"""The cost of a large message that fails: the worker's CPU time against a success, and its page against a small one.
 
 The CPU time is that of this process, which does the work of a worker. A page's time also includes the database.
 """

@@ -239,7 +239,7 @@ class Preview:
         yield self._describe_retries(count_sends(policy, jitter=0).times)
 
     def _describe_retries(self, sends: int) -> str:
-        """Say how many attempts `sends` recoveries could cause, given that the task also retries by itself."""
+        """Describe how many attempts `sends` recoveries could cause, given that the task also retries by itself."""
         failures = load_section("policy attempts", self._find_matching_failures).value or {}
         attempts = max(failures.values(), default=0)
         if not attempts:

@@ -189,7 +189,7 @@ class History:
 
 @dataclass(frozen=True, kw_only=True)
 class NextStep:
-    """What happens next to one letter. `sentence` is the masked explanation of `wait`."""
+    """The next step of one letter. `sentence` is the masked explanation of `wait`."""
 
     letter: DeadLetter
     wait: LetterDecision

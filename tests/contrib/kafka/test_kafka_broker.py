@@ -1,4 +1,4 @@
-"""What only a real Kafka can show: kills, timeouts, TLS, ACLs, retention, transactions and refused records."""
+"""Tests that need a real Kafka: kills, timeouts, TLS, ACLs, retention, transactions and refused records."""
 
 import shutil
 from concurrent.futures import ThreadPoolExecutor

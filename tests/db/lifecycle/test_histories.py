@@ -38,7 +38,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.essential, pytest.mark.django_db, py
 
 
 class State(NamedTuple):
-    """What is known about a letter. Lists are written as words, oldest first.
+    """The stored history of a letter. Lists are written as words, oldest first.
 
     Attributes:
         outcomes: The outcome of each occurrence's recovery, or else "unsent" or "sent".

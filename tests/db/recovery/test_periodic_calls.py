@@ -1,4 +1,4 @@
-"""Of the identical calls that beat has sent, a policy recovers only the newest."""
+"""A policy recovers only the newest of the identical calls that beat has sent."""
 
 import pytest
 

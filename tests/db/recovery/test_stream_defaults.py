@@ -1,4 +1,4 @@
-"""What a stream does after a dead letter by default, and in which order policies and deploys recover its letters."""
+"""A stream's default behaviour after a dead letter, and the order in which policies and deploys recover its letters."""
 
 import pytest
 from django.utils import timezone

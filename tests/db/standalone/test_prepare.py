@@ -1,4 +1,4 @@
-"""What the set-up tells the launcher."""
+"""The set-up's messages to the launcher."""
 
 from deadletters.standalone.prepare import get_longest_time_limit
 from queues import handles

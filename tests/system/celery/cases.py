@@ -22,7 +22,7 @@ OWN_ERROR = "the exception that the ledger shows"
 
 @dataclass(frozen=True)
 class Expected:
-    """What must become of one task ID.
+    """The expected outcome of one task ID.
 
     Attributes:
         runs: How often it starts in each round, or the permitted numbers.

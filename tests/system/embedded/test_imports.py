@@ -1,4 +1,4 @@
-"""What the processes of the stand-alone product load, check and log when they start."""
+"""The imports, checks and logs of the stand-alone product's processes at their start."""
 
 import os
 import secrets

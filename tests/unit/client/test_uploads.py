@@ -1,4 +1,4 @@
-"""What a worker gives up to get a record through."""
+"""The parts of a record that a worker drops so that the dashboard accepts it."""
 
 from contextlib import suppress
 

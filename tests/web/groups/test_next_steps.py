@@ -1,4 +1,4 @@
-"""What a group's page says will happen to its letters."""
+"""A group's page gives the next steps of its letters."""
 
 from uuid import uuid4
 

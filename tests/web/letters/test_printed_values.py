@@ -1,4 +1,4 @@
-"""What a page prints can be typed into the search of the header or of the list."""
+"""A value that a page shows can be typed into the search of the header or of the list."""
 
 from datetime import UTC, datetime, timedelta
 from urllib.parse import parse_qsl, urlsplit

@@ -1,4 +1,4 @@
-"""What the pages of runs, groups and letters say while a policy's run waits for an error to clear."""
+"""The pages of runs, groups and letters while a policy's run waits for an error to clear."""
 
 from datetime import timedelta
 from uuid import uuid4
