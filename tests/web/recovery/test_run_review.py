@@ -16,7 +16,7 @@ from deadletters.web.recovery import forms
 from deadletters.web.recovery import review as run_review
 from queues.models import InboxMessage
 from tests.support.budgets import AMPLE_SECONDS
-from tests.support.factories import create_letter, create_run, create_user
+from tests.support.factories import create_letter, create_run
 from tests.support.html import HTMX, get_form_data, get_invalid_fields, get_links, get_text, select, select_one
 from tests.support.queued import block_stream
 from tests.support.urls import get_url
@@ -30,11 +30,6 @@ PATCH = '[{"op": "replace", "path": "/order_id", "value": "43"}, {"op": "add", "
 @pytest.fixture
 def run():
     return create_run([create_letter() for _ in range(3)])
-
-
-@pytest.fixture
-def lead_page(signed_in):
-    return signed_in(create_user("lea", "Leads"))
 
 
 def create(page, query="", **data):
