@@ -43,9 +43,9 @@ from deadletters.client.messaging.brokers import describe_broker, get_broker_add
 from deadletters.client.messaging.messages import SERIALIZER_CHECK
 from deadletters.client.messaging.routes import list_routes
 from deadletters.client.sending.api import TokenRefused
+from deadletters.client.sending.dashboard import DashboardBusy, DashboardError
 from deadletters.client.sending.recoveries import PICKLE_ADVICE, can_run_code
 from deadletters.client.sending.remote import BROKER_TIMEOUT_SECONDS, RemoteDashboard
-from deadletters.client.sending.reporter import DashboardBusy, DashboardError
 from deadletters.client.storage.spool import Spool
 from deadletters.common.publisher import create_connection, disconnect, open_channel
 from deadletters.common.text import escape_controls

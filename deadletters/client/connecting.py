@@ -13,7 +13,7 @@ from typing import Any
 from celery import Celery, signals
 
 from deadletters.client.logs import log
-from deadletters.client.sending.reporter import Dashboard
+from deadletters.client.sending.dashboard import Dashboard
 from deadletters.client.storage.capture import Capture, Options
 from deadletters.client.storage.directories import SpoolLocation
 from deadletters.common.embedded_beat import prepare_embedded_beat

@@ -1,8 +1,8 @@
 """Send records and heartbeats to the dashboard, and recovered tasks to the broker.
 
-Start with `reporter`, the thread that decides when to send what. It talks to a `Dashboard`. `remote` implements that
-interface over HTTP, with `api` for single requests and `uploads` for batches. `recoveries` publishes recovered tasks.
-`parking` keeps failures in the broker during an outage, and `queue_probe` measures the broker's queues.
+Start with `reporter`, the thread that decides when to send what. `dashboard` defines the interface that it talks to.
+`remote` implements that over HTTP, with `api` for single requests and `uploads` for batches. `recoveries` publishes
+recovered tasks. `parking` keeps failures in the broker during an outage, and `queue_probe` measures its queues.
 `docs/reference/protocol.md` describes the requests.
 
 Terms:

@@ -15,7 +15,7 @@ from urllib.request import getproxies, proxy_bypass
 
 from deadletters.client.logs import log
 from deadletters.client.sending.backoff import MAX_RETRY_AFTER_SECONDS
-from deadletters.client.sending.reporter import DashboardBusy, DashboardError
+from deadletters.client.sending.dashboard import DashboardBusy, DashboardError
 from deadletters.common.http import send_request
 from deadletters.common.text import excerpt
 

@@ -23,7 +23,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from hashlib import sha256
 from itertools import islice
-from typing import TYPE_CHECKING, Any, BinaryIO, Literal
+from typing import Any, BinaryIO, Literal
 from uuid import uuid4
 
 from amqp.exceptions import ChannelError
@@ -33,6 +33,7 @@ from kombu.entity import Exchange
 from deadletters.client.logs import log
 from deadletters.client.messaging.brokers import get_broker_addresses
 from deadletters.client.sending.backoff import Backoff
+from deadletters.client.sending.dashboard import Dashboard
 from deadletters.client.storage.capture import Capture, get_body_bytes
 from deadletters.client.storage.directories import hash_values
 from deadletters.client.storage.spool import BATCH_SIZE, RECORD_ID, Record, Spool, describe, open_own, wrap_damaged
@@ -40,9 +41,6 @@ from deadletters.common.disks import is_temporary
 from deadletters.common.exceptions import MessageTooLarge
 from deadletters.common.heartbeats import TEMPORARY_SPOOL
 from deadletters.common.publisher import Publisher, create_brief_connection, open_channel
-
-if TYPE_CHECKING:
-    from deadletters.client.sending.reporter import Dashboard
 
 MAX_MESSAGES = 500
 """The limit of the queue's length. Workers that park at the same moment can exceed it by one message each."""

@@ -25,14 +25,8 @@ from deadletters.client.messaging.brokers import describe_broker
 from deadletters.client.messaging.messages import SERIALIZER_CHECK
 from deadletters.client.sending import recoveries
 from deadletters.client.sending.api import API, read_seconds
-from deadletters.client.sending.reporter import (
-    HEARTBEAT_SECONDS,
-    MAX_HEARTBEAT_SECONDS,
-    POLL_SECONDS,
-    RETRY_SECONDS,
-    DashboardError,
-    Status,
-)
+from deadletters.client.sending.dashboard import HEARTBEAT_SECONDS, MAX_HEARTBEAT_SECONDS, DashboardError, Status
+from deadletters.client.sending.reporter import POLL_SECONDS, RETRY_SECONDS
 from deadletters.client.sending.uploads import Uploader
 from deadletters.client.storage.capture import Capture
 from deadletters.client.storage.spool import URGENT_KINDS, Record, describe, group_records
@@ -60,7 +54,7 @@ CLOCK_TOLERANCE = timedelta(seconds=1)
 
 
 class RemoteDashboard:
-    """Implements `reporter.Dashboard` over HTTP: sends a worker's records, and publishes the recoveries that it claims.
+    """Implements `Dashboard` over HTTP: sends a worker's records, and publishes the recoveries that it claims.
 
     Attributes:
         should_claim: Whether the next call of `recover` makes a claim. Only the response to a claim clears this, so a

@@ -1,8 +1,7 @@
 """The background thread that talks to the dashboard, so that tasks never wait for the network.
 
 The worker writes records, such as failures, to its spool. `Reporter` sends them, sends heartbeats with the worker's
-status, and claims recoveries for the worker to publish. It reaches the dashboard through the `Dashboard` interface,
-which has one implementation for HTTP and one for a direct database connection.
+status, and claims recoveries for the worker to publish. It reaches the dashboard through the `Dashboard` interface.
 
 Writing the outcome of a recovered task sets the event `capture.wakeup`, which ends the reporter's sleep. Ordinary
 failures are not awaited, so `spool.has_awaited("failure")` means that the failure of a recovered task is still unsent.
@@ -16,9 +15,9 @@ import math
 import random
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 from uuid import uuid4
 
 from celery import Celery
@@ -30,13 +29,14 @@ from deadletters.client.messaging.brokers import describe_broker, get_broker_add
 from deadletters.client.messaging.messages import MOVES_CHECK
 from deadletters.client.messaging.routes import build_route_table
 from deadletters.client.sending.backoff import Backoff
+from deadletters.client.sending.dashboard import MAX_HEARTBEAT_SECONDS, Dashboard, DashboardBusy, DashboardError, Status
 from deadletters.client.sending.parking import Parking
 from deadletters.client.sending.queue_probe import QueueProbe
 from deadletters.client.sending.recoveries import list_own_destinations
 from deadletters.client.sending.silent_loggers import describe_silent_loggers
 from deadletters.client.sending.unsent import UnsentLog
 from deadletters.client.storage.capture import Capture
-from deadletters.client.storage.spool import URGENT_KINDS, Record
+from deadletters.client.storage.spool import URGENT_KINDS
 from deadletters.common.heartbeats import MEASURES_QUEUES
 
 if TYPE_CHECKING:
@@ -45,8 +45,6 @@ if TYPE_CHECKING:
 POLL_SECONDS = 0.5
 """How long the reporter sleeps between two passes of its loop when it has nothing to do."""
 IDLE_CHECK_SECONDS = 0.05
-HEARTBEAT_SECONDS = 20
-MAX_HEARTBEAT_SECONDS = 120
 RETRY_SECONDS = 5
 """A short wait. It caps the back-off of claims and urgent records, and the delay of a heartbeat that has news."""
 JOURNAL_SECONDS = 2
@@ -72,72 +70,6 @@ PARK_SECONDS = 4
 """The interval at which failures are parked. The queue's limit counts messages, so each should carry many failures."""
 MAX_PROBLEMS = 10
 """How many different errors are remembered, so that they are not logged again."""
-
-Status = dict[str, Any]
-"""The content of a heartbeat, as `docs/reference/protocol.md` describes it."""
-
-
-class DashboardError(Exception):
-    """The dashboard cannot be used at the moment. The message says what to check.
-
-    Attributes:
-        retry_after: The seconds that the response has asked the worker to wait, or 0.
-        is_permanent: Waiting is unlikely to help, so a worker that is shutting down does not wait.
-    """
-
-    def __init__(self, message: str, *, retry_after: float = 0, is_permanent: bool = False) -> None:
-        super().__init__(message)
-        self.retry_after, self.is_permanent = retry_after, is_permanent
-
-
-class DashboardBusy(DashboardError):
-    """The dashboard works, but has asked this source to slow down."""
-
-
-class Dashboard(Protocol):
-    """The destination of a worker's records: the dashboard's HTTP API or its database.
-
-    Every method raises `DashboardError` if the dashboard cannot be used. `status` is the worker's latest heartbeat.
-    """
-
-    gather_seconds: float
-    """How long the reporter may wait for more recovered tasks to end, so that it can send their outcomes together."""
-    heartbeat_seconds: float
-    """The interval between heartbeats that the dashboard has asked for."""
-    next_upload: float
-    """The monotonic time before which no new failures should be sent, so that they arrive in larger batches."""
-
-    def send_heartbeat(self, status: Status) -> object:
-        """Send a heartbeat. Return the response's `measure_queues`, or None unless this worker should measure them."""
-
-    def send_records(self, status: Status, seconds: float) -> bool:
-        """Send the spool's waiting records in batches, starting no further batch after `seconds`.
-
-        Return True if all were sent, and False if the time ran out.
-        """
-
-    def send_urgent(self, status: Status, deliveries: Deliveries, seconds: float) -> bool:
-        """Send the urgent records, and copies of the long-running tasks in `deliveries`.
-
-        An implementation can leave the urgent records to `send_records`. No further batch starts after `seconds`.
-        Return True if all were sent, and False if the time ran out.
-        """
-
-    def send_parked(self, records: list[Record], on_stored: Callable[[Record], None]) -> None:
-        """Send records that were parked in the broker, and call `on_stored` for each that the dashboard has stored."""
-
-    def correct_time(self, record: Record) -> Record:
-        """Return a record with its times converted to the dashboard's clock. This makes no request."""
-
-    def recover(self, status: Status, queues: Sequence[Queue]) -> float:
-        """Claim and publish the recoveries for the worker's `queues`. Return the seconds until the next call is due."""
-
-    def get_check(self, task_id: str) -> dict[str, Any]:
-        """Return the facts that the `check` command needs about the source and its test task `task_id`.
-
-        The keys are "source" (its name), "workers" (a dict for each live worker) and "letter_url" (the URL of the test
-        task's letter, or None if there is no letter yet).
-        """
 
 
 class Worker(Protocol):

@@ -13,7 +13,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from uuid import uuid4
 
-from deadletters.client.sending.reporter import HEARTBEAT_SECONDS
+from deadletters.client.sending.dashboard import HEARTBEAT_SECONDS
 from deadletters.standalone.embedded.services import temporary_data_dir
 from tests.bench.fleet import ledger, usage
 from tests.bench.fleet.deployment import REAL_WORKERS, SILENT_SOURCE, Dashboard, Fleet, wait_for

@@ -26,6 +26,7 @@ from celery import states
 from kombu import Exchange, Queue
 
 from deadletters.client.sending import api, remote, reporter
+from deadletters.client.sending.dashboard import DashboardBusy, DashboardError
 from deadletters.client.storage import capture, deliveries, spool
 from deadletters.common.failures.failure import attribution
 from deadletters.common.failures.reasons import SourceReason
@@ -54,8 +55,8 @@ class CountingAPI(api.API):
             self.connection.port = next(self.ports)
         try:
             response = super().post(path, *args, **kwargs)
-        except reporter.DashboardError as error:
-            self.counts[f"{path} {'429' if isinstance(error, reporter.DashboardBusy) else 'failed'}"] += 1
+        except DashboardError as error:
+            self.counts[f"{path} {'429' if isinstance(error, DashboardBusy) else 'failed'}"] += 1
             raise
         self.counts[f"{path} ok"] += 1
         return response

@@ -17,7 +17,7 @@ from redis import Redis
 from deadletters.base.filters import LetterFilter
 from deadletters.base.filters.selection import Matching
 from deadletters.client.sending.api import API
-from deadletters.client.sending.reporter import DashboardError
+from deadletters.client.sending.dashboard import DashboardError
 from deadletters.connectors.remote.tokens import issue_token
 from deadletters.contrib.alerts.models import AlertKind, AlertRule
 from deadletters.models import DeadLetter, ItemState, RecoveryRun, RemoteSource, RunState

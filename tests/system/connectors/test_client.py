@@ -24,8 +24,9 @@ from deadletters.client import connect
 from deadletters.client.logs import MAX_REPEATS
 from deadletters.client.messaging.messages import SERIALIZER_CHECK
 from deadletters.client.sending.api import API
+from deadletters.client.sending.dashboard import DashboardBusy, DashboardError
 from deadletters.client.sending.remote import RemoteDashboard
-from deadletters.client.sending.reporter import DashboardBusy, DashboardError, Reporter
+from deadletters.client.sending.reporter import Reporter
 from deadletters.client.storage.capture import Capture, Options
 from deadletters.client.storage.deliveries import Deliveries
 from deadletters.client.storage.directories import SpoolLocation
