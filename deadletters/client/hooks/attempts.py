@@ -7,7 +7,7 @@ no result at all.
 The module has three parts:
 
 - `ObservedTrace` wraps Celery's trace function, which runs the task. It makes an `Attempt` current, and returns the
-  attempt's `Outcome` to the main process (see `hooks.worker`).
+  attempt's `Outcome` to the main process (see `hooks.request`).
 - Receivers of Celery's task signals, such as `_record_outcome`, fill in the current `Attempt`.
 - The `_pass_on_*` receivers add headers to the retries that the task publishes. Another worker may run a retry, and can
   learn about this attempt only from the headers, which `messaging.messages` defines.
