@@ -48,14 +48,14 @@ from deadletters.client.messaging.messages import (
     SIGNATURE_CHANGED,
     WARNING_HEADERS,
     Recovery,
-    extend_time_limit,
     get_earlier_warnings,
     get_sent_parameters,
     is_redelivered,
     is_sent_by_beat,
     may_be_redelivered,
 )
-from deadletters.client.messaging.workflows import decode_call, get_workflow, has_later_steps, skips_workflow
+from deadletters.client.messaging.time_limits import TIME_LIMITS, extend_time_limits, find_sender_limits
+from deadletters.client.messaging.workflows import decode_call, find_workflow_warnings, has_later_steps, skips_workflow
 from deadletters.client.storage import journal
 from deadletters.client.storage.capture import Capture
 from deadletters.client.storage.crashes import TaskKey
@@ -76,13 +76,6 @@ from deadletters.common.failures.warnings import (
 )
 from deadletters.common.scheduled_runs import RUN_HEADER, SEND_TASK, Run, RunEvent, RunHeader, Step, read_header
 
-CHORD_WARNING = LetterWarning(
-    WarningCode.WORKFLOW,
-    "This task belongs to a chord. Even if its recovery succeeds, the chord's callback may not run.",
-)
-ERRBACK_WARNING = LetterWarning(
-    WarningCode.WORKFLOW, "This task has error callbacks, which may have run. Recovery does not undo their effects."
-)
 STILL_QUEUED_WARNING = LetterWarning(
     WarningCode.IN_FLIGHT,
     "The worker did not remove this task from the broker, which may deliver it again, for example after a restart. "
@@ -107,11 +100,6 @@ BROKER_EXPIRY_NOTE = (
     "RabbitMQ drops the tasks that expire before a worker receives them. They get letters only if their queue has a "
     "dead-letter exchange whose messages are imported."
 )
-_TIME_LIMITS = {
-    "time_limit": SourceReason.TIME_LIMIT_EXCEEDED,
-    "soft_time_limit": SourceReason.SOFT_TIME_LIMIT_EXCEEDED,
-}
-"""The task attributes that set a time limit, in the order of Celery's `timelimit` header, with their reasons."""
 
 
 @contextmanager
@@ -241,9 +229,10 @@ class CapturingRequest(Request):  # type: ignore[misc]
             # If the task last failed by exceeding a time limit, give it more time. Do so only in the recovery's first
             # attempt, because a retry inherits the extended limits.
             last_reason = self.request_dict.pop(REASON_HEADER, None)
-            if last_reason in _TIME_LIMITS.values() and not self.get_retries():
+            if last_reason in TIME_LIMITS.values() and not self.get_retries():
                 with log_capture_errors():
-                    self.extend_time_limits()
+                    limits = extend_time_limits(self.task, self.time_limits, self.consumer.pool.options)
+                    self.time_limits = self.request_dict["timelimit"] = limits
             self.request_dict.pop(PARAMETERS_HEADER, None)
             self.request_dict.pop(BY_NAME_HEADER, None)
             self.request_dict.pop(ERROR_HEADER, None)
@@ -275,24 +264,6 @@ class CapturingRequest(Request):  # type: ignore[misc]
                 self.add_step(Step.RETRYING)
         elif not outcome.failure:
             self.add_step(Step.ENDED)
-
-    def extend_time_limits(self) -> None:
-        """Increase the time limits in the message of a recovered task that failed by exceeding a time limit.
-
-        The sender chose these limits, and they are stored in the message, so deploying a fix cannot change them.
-        """
-        options = self.consumer.pool.options
-        # Each of the message's limits is multiplied. If the task's or the worker's own limit is higher than the
-        # message's, that own limit is used instead.
-        hard, soft = self.time_limits
-        own_hard = self.task.time_limit or options.get("timeout")
-        new_hard = extend_time_limit(hard, own_hard)
-        new_soft = extend_time_limit(soft, self.task.soft_time_limit or options.get("soft_timeout"))
-        deadline = new_hard or own_hard
-        # Keep the soft limit below the hard limit.
-        if new_soft and deadline and new_soft >= deadline:
-            new_soft = max(soft or 0, deadline * 0.9)  # The task would otherwise be killed before it could clean up.
-        self.time_limits = self.request_dict["timelimit"] = [new_hard, new_soft]
 
     def bind_arguments(self, message: Message, task: Task, task_id: str | None) -> dict[str, Any]:
         """Fit the arguments of a recovered task to the task's current signature.
@@ -376,8 +347,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
             ),
             "queues": self.consumer.find_queue_names(message),
             "retries": self.get_retries(),
-            "time_limits": self.find_sender_limits(SourceReason.WORKER_DIED),
-            "warnings": [warning.text for warning in self.find_workflow_warnings()],
+            "time_limits": find_sender_limits(self.task, self.time_limits, SourceReason.WORKER_DIED),
+            "warnings": [warning.text for warning in find_workflow_warnings(message, has_returned=self.has_returned)],
             # If a workflow has replaced the recovered task, only its last step has the task's ID and sends a receipt.
             "needs_receipt": bool(self.recovery and self.recovery.task_id == self.id),
             "follows_delivery": self.follows_delivery,
@@ -668,7 +639,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
             payload=self.message.payload,
             # If the task returned, Celery has started the workflow's later steps, and a recovery must skip them.
             is_workflow_sent=self.has_returned and has_later_steps(self.message),
-            time_limits=self.find_sender_limits(outcome.reason),
+            time_limits=find_sender_limits(self.task, self.time_limits, outcome.reason),
             worker=self.hostname,
             attempts=0 if outcome.reason is SourceReason.EXPIRED else self.get_retries() + 1,
             warnings=warnings,
@@ -738,17 +709,6 @@ class CapturingRequest(Request):  # type: ignore[misc]
         if self.follows_delivery and not (self.is_requeued or self.is_interrupted):
             self.consumer.deliveries.crashes.reset(self.key)
 
-    def find_workflow_warnings(self) -> Iterator[LetterWarning]:
-        """Yield a warning if the task belongs to a chord, and another if its error callbacks may have run."""
-        # Neither warning applies if Celery saw a success, or if this run had no workflow.
-        if not (self.has_returned or skips_workflow(self.message)):
-            canvas = get_workflow(self.message)
-            chain = canvas.get("chain") if isinstance(canvas.get("chain"), list | tuple) else ()
-            if canvas.get("chord") or any(_has_chord(link) for link in chain or ()):
-                yield CHORD_WARNING
-            if canvas.get("errbacks"):
-                yield ERRBACK_WARNING
-
     def find_warnings(self, *, is_queued: bool) -> Iterator[LetterWarning]:
         """Yield the letter's warnings that only the main process can know, such as that the broker kept the message."""
         # `UNKNOWN_OUTCOME_WARNING` already says that the task may have done its work, so do not repeat that.
@@ -757,36 +717,13 @@ class CapturingRequest(Request):  # type: ignore[misc]
         # The task has sent another task with its own name. The journal shows this even if the task was killed.
         if journal.has_mark(self.get_slot(), journal.SENT_ITSELF):
             yield RESENT_WARNING
-        yield from self.find_workflow_warnings()
+        yield from find_workflow_warnings(self.message, has_returned=self.has_returned)
         # Warn about a redelivery only for a task with `acks_late` or an ETA. Any other task is acknowledged before it
         # starts, and waits in the worker only briefly, so its earlier delivery is unlikely to have run.
         if is_redelivered(self.message) and (self.task.acks_late or self.eta):
             yield REDELIVERED_WARNING
         if is_queued or self.has_lost_connection:
             yield STILL_QUEUED_WARNING
-
-    def find_sender_limits(self, reason: SourceReason) -> list[float | None]:
-        """Return the hard and soft time limit that the sender chose for this message, for its recovery to use.
-
-        A message's limit may instead be a copy of the task's own limit, which Celery adds. A recovery must not reuse a
-        copy, which would override the limit of a later release. So a limit is returned as None in two cases:
-
-        - It equals the task's own limit.
-        - `reason` says that the task exceeded it, and the task's own limit is now higher.
-        """
-        limits = []
-        for name, limit in zip(_TIME_LIMITS, self.time_limits, strict=False):
-            task_limit = getattr(self.task, name)
-            is_outdated = reason is _TIME_LIMITS[name] and limit and task_limit and limit < task_limit
-            limits.append(None if limit == task_limit or is_outdated else limit)
-        return limits
-
-
-def _has_chord(link: Any) -> bool:
-    match link:
-        case {"options": {"chord": chord}}:
-            return bool(chord)
-    return False
 
 
 def _describe_error(error: BaseException, trace: str = "") -> Outcome:

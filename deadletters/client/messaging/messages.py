@@ -77,8 +77,6 @@ They hold truncated text, in which secrets cannot be masked reliably. A letter t
 sender has set it to hide the arguments. Otherwise, a recovery is sent with the placeholder.
 """
 
-TIME_LIMIT_FACTOR = 10
-"""How many times longer a recovered task may run after exceeding the time limit that its sender chose."""
 
 # With quorum queues, Celery delays a task in a series of exchanges, and puts the delay in front of the routing key.
 # The delay is 28 binary digits, each followed by a dot, as in "0.0.(...).1.0.orders".
@@ -122,21 +120,6 @@ def remove_reprs(headers: Mapping[str, Any], kept: Collection[str]) -> dict[str,
         for name, value in headers.items()
         if name not in ARGUMENT_HEADERS or (name in kept and value != placeholders.get(name))
     }
-
-
-def extend_time_limit(sent: Any, own: float | None) -> float | None:
-    """Return a longer time limit, in seconds, for the recovery of a task that has exceeded its limit.
-
-    The result is `own` if that is higher than `sent`, and otherwise `sent` times `TIME_LIMIT_FACTOR`. The limit is not
-    simply removed, because the task may hang.
-
-    Args:
-        sent: The limit in the task's message. If the message has no limit, the result is None.
-        own: The limit that the task or the worker defines, or None.
-    """
-    if not isinstance(sent, int | float):
-        return None
-    return own if own and own > sent else sent * TIME_LIMIT_FACTOR
 
 
 def parse_eta(eta: Any) -> datetime | None:

@@ -6,12 +6,22 @@ only the worker can decode every serializer. So the message has `WORKFLOW_SENT_H
 workflow when the recovery arrives.
 """
 
+from collections.abc import Iterator
 from typing import Any
 
 from kombu.message import Message
 from kombu.serialization import loads
 
 from deadletters.client.messaging.messages import WORKFLOW_SENT_HEADER, Recovery
+from deadletters.common.failures.warnings import LetterWarning, WarningCode
+
+CHORD_WARNING = LetterWarning(
+    WarningCode.WORKFLOW,
+    "This task belongs to a chord. Even if its recovery succeeds, the chord's callback may not run.",
+)
+ERRBACK_WARNING = LetterWarning(
+    WarningCode.WORKFLOW, "This task has error callbacks, which may have run. Recovery does not undo their effects."
+)
 
 
 def get_workflow(message: Message) -> dict[str, Any]:
@@ -52,3 +62,22 @@ def decode_call(message: Message) -> tuple[Any, Any, dict[str, Any]]:
     if skips_workflow(message):
         return args, kwargs, empty
     return args, kwargs, empty | (workflow or {})
+
+
+def find_workflow_warnings(message: Message, *, has_returned: bool) -> Iterator[LetterWarning]:
+    """Yield a warning if the task belongs to a chord, and another if its error callbacks may have run."""
+    # Neither warning applies if Celery saw a success, or if this run had no workflow.
+    if not (has_returned or skips_workflow(message)):
+        canvas = get_workflow(message)
+        chain = canvas.get("chain") if isinstance(canvas.get("chain"), list | tuple) else ()
+        if canvas.get("chord") or any(_has_chord(link) for link in chain or ()):
+            yield CHORD_WARNING
+        if canvas.get("errbacks"):
+            yield ERRBACK_WARNING
+
+
+def _has_chord(link: Any) -> bool:
+    match link:
+        case {"options": {"chord": chord}}:
+            return bool(chord)
+    return False
