@@ -9,7 +9,7 @@ The module has three parts:
 - `ObservedTrace` wraps Celery's trace function, which runs the task. It makes an `Attempt` current, and returns the
   attempt's `Outcome` to the main process (see `hooks.request`).
 - Receivers of Celery's task signals, such as `_record_outcome`, fill in the current `Attempt`.
-- The `_pass_on_*` receivers add headers to the retries that the task publishes. Another worker may run a retry, and can
+- The `pass_on_*` receivers add headers to the retries that the task publishes. Another worker may run a retry, and can
   learn about this attempt only from the headers, which `messaging.messages` defines.
 
 An attempt also reports its progress with marks, such as `journal.STARTED`. Marks are in a file, so they can still be
@@ -100,7 +100,8 @@ RECOVERY_LOGGED_WARNING = LetterWarning(
     "If the error is harmless, give up the letter.",
 )
 _OUTCOME_ATTRIBUTE = "deadletters_outcome"
-_MAX_DEPTH = 20
+_MAX_SIGNATURE_DEPTH = 20
+_MAX_CONTEXT_DEPTH = 20
 _REASONS = {
     Reject: SourceReason.TASK_REJECTED,
     MaxRetriesExceededError: SourceReason.MAX_RETRIES_EXCEEDED,
@@ -109,7 +110,7 @@ _REASONS = {
     WorkerLostError: SourceReason.WORKER_LOST,
 }
 
-_current: ContextVar[Attempt | None] = ContextVar("attempt", default=None)
+current_attempt: ContextVar[Attempt | None] = ContextVar("attempt", default=None)
 
 
 @dataclass(frozen=True)
@@ -212,7 +213,7 @@ class Attempt:
     def observe(self) -> Iterator[None]:
         """Make this the current attempt for the block, and collect the errors that the task logs or reports."""
         self.earlier_error = sys.exception()
-        previous = _current.set(self)
+        previous = current_attempt.set(self)
         digests = self.recovery.error_digests if self.recovery else ""
         keeps_warning = self.follows_delivery or self.recovery is not None
         errors = CaughtErrors(self.logged_reason, self.earlier_error, self.excluded_errors, keeps_warning, digests)
@@ -223,7 +224,7 @@ class Attempt:
         finally:
             current_log.reset(previous_log)
             current_errors.reset(previous_errors)
-            _current.reset(previous)
+            current_attempt.reset(previous)
 
     def select_hiding_reprs(self) -> dict[str, Any]:
         """Return the `reprs` that the sender has set to hide the task's arguments.
@@ -330,7 +331,7 @@ def take_outcome(error: BaseException) -> Outcome | None:
 
 def _get_attempt(task: Task, task_id: str) -> Attempt | None:
     """Return the current attempt if a signal is about the attempt's own task, and None for an eager subtask."""
-    attempt = _current.get()
+    attempt = current_attempt.get()
     return attempt if attempt and attempt.task_id == task_id and not task.request.is_eager else None
 
 
@@ -380,7 +381,7 @@ def _add_diagnostics(attempt: Attempt, outcome: Outcome, error: BaseException | 
         return outcome
     variables = attempt.variables
     if variables is None and log.is_full and error is not None:
-        variables = read_variables(_find_first_error(error))
+        variables = read_variables(find_first_error(error))
     return replace(outcome, failure=log.attach(outcome.failure, variables))
 
 
@@ -392,11 +393,11 @@ def _record_outcome(task: Task, task_id: str, state: str | None, retval: Any, **
         return
     # Celery sends this signal from a `finally` clause of its trace function, so the exception is still current.
     error = None if sys.exception() is attempt.earlier_error else sys.exception()
-    attempt.outcome = _find_outcome(attempt, task, state, retval, error)
+    attempt.outcome = find_outcome(attempt, task, state, retval, error)
     if errors := current_errors.get():
         errors.task = None
         if (errors.has_logged or errors.chosen) and attempt.outcome.state in (states.SUCCESS, states.IGNORED):
-            attempt.outcome = _find_caught_outcome(errors, attempt.outcome.state)
+            attempt.outcome = find_caught_outcome(errors, attempt.outcome.state)
             attempt.variables = errors.variables
         if errors.warning and attempt.outcome.state == states.SUCCESS:
             attempt.outcome = replace(attempt.outcome, logged_warning=errors.format_warning())
@@ -419,7 +420,7 @@ def _record_internal_error(sender: Task, task_id: str, exception: Exception, **_
 
 
 @log_hook_errors
-def _pass_on_token(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
+def pass_on_token(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
     """Add the recovery's token and other headers to a recovered task's retry, or to the tasks that replace it.
 
     Celery's own copying of `request.headers` is not enough, because instrumentation and the task itself can overwrite
@@ -428,7 +429,7 @@ def _pass_on_token(sender: str, headers: dict[str, Any], body: Any, **_: Any) ->
     This receiver also adds `REDELIVERED_HEADER` to the retry of a redelivered task, so that the retry's success can
     close the letter of an earlier delivery.
     """
-    attempt = _current.get()
+    attempt = current_attempt.get()
     if attempt and attempt.follows_delivery and _get_fields(headers, body).get("id") == attempt.task_id:
         headers[REDELIVERED_HEADER] = attempt.task_id
     if attempt is None or (recovery := attempt.recovery) is None:
@@ -453,13 +454,13 @@ def _pass_on_token(sender: str, headers: dict[str, Any], body: Any, **_: Any) ->
 
 
 @log_hook_errors
-def _pass_on_periodic_mark(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
+def pass_on_periodic_mark(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
     """Add `PERIODIC_HEADER` and `RUN_HEADER` to the retry of a scheduled task, which can lose its headers.
 
     If the task replaces itself, the outcome of the replacement is that of the run. So `RUN_HEADER` also goes to the
     task that inherits the ID, and to the steps of a workflow that lead to it.
     """
-    attempt = _current.get()
+    attempt = current_attempt.get()
     if not attempt or not (attempt.is_periodic or attempt.run_header):
         return
     fields = _get_fields(headers, body)
@@ -476,12 +477,12 @@ def _pass_on_periodic_mark(sender: str, headers: dict[str, Any], body: Any, **_:
 
 
 @log_hook_errors
-def _pass_on_warnings(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
+def pass_on_warnings(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
     """Add the warnings of the attempts so far to the headers of the task's retry or replacement.
 
     Only the last attempt gets a letter, which must also warn about work that earlier attempts may have done.
     """
-    attempt, fields = _current.get(), _get_fields(headers, body)
+    attempt, fields = current_attempt.get(), _get_fields(headers, body)
     if attempt is None:
         return
     is_retry = sender == attempt.task_name and fields.get("retries")  # A retry can have a new ID.
@@ -507,9 +508,9 @@ def _has_reached_soft_limit(attempt: Attempt) -> bool:
 
 
 @log_hook_errors
-def _pass_on_reprs(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
+def pass_on_reprs(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
     """Keep a task's arguments hidden in its retry, for which Celery writes new `argsrepr` and `kwargsrepr` headers."""
-    attempt = _current.get()
+    attempt = current_attempt.get()
     if attempt is None or sender != attempt.task_name or headers.get("id") != attempt.task_id:
         return
     if reprs := attempt.select_hiding_reprs():
@@ -517,13 +518,13 @@ def _pass_on_reprs(sender: str, headers: dict[str, Any], body: Any, **_: Any) ->
 
 
 @log_hook_errors
-def _record_publish(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
+def record_publish(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
     """Note a published message that will run the current task again.
 
     The message is either the task's retry or a new call of the same task, perhaps as a step of a workflow. A new call
     may do the work, so it adds a warning to the task's letter.
     """
-    attempt, fields = _current.get(), _get_fields(headers, body)
+    attempt, fields = current_attempt.get(), _get_fields(headers, body)
     if attempt is None:
         return
     if sender == attempt.task_name:
@@ -552,7 +553,7 @@ def _contains_signature(body: Any, task_id: str | None) -> bool:
     return any(signature["options"].get("task_id") == task_id for signature in _find_signatures(body))
 
 
-def _find_signatures(value: Any, depth: int = _MAX_DEPTH) -> Iterator[dict[str, Any]]:
+def _find_signatures(value: Any, depth: int = _MAX_SIGNATURE_DEPTH) -> Iterator[dict[str, Any]]:
     """Yield the serialized Celery signatures in `value`, searching at most `depth` levels of dicts and lists."""
     if isinstance(value, dict):
         if "task" in value and isinstance(value.get("options"), dict):
@@ -563,7 +564,7 @@ def _find_signatures(value: Any, depth: int = _MAX_DEPTH) -> Iterator[dict[str, 
             yield from _find_signatures(item, depth - 1)
 
 
-def _find_outcome(attempt: Attempt, task: Task, state: str | None, value: Any, error: BaseException | None) -> Outcome:
+def find_outcome(attempt: Attempt, task: Task, state: str | None, value: Any, error: BaseException | None) -> Outcome:
     """Return the outcome of an attempt, given the state in which Celery's trace function ended.
 
     Args:
@@ -579,7 +580,7 @@ def _find_outcome(attempt: Attempt, task: Task, state: str | None, value: Any, e
         return Outcome.from_error(error, WORK_DONE_WARNING) if error else Outcome(states.SUCCESS)
 
     # The task's own exception is normally `value`. If Celery failed before it reached a state, look for it in `error`.
-    own_error = _find_first_error(error) if state is None and error else value
+    own_error = find_first_error(error) if state is None and error else value
     if isinstance(own_error, Ignore):
         # `Task.replace()` raises `Ignore` too. The replacement then decides the outcome, as a retry would.
         is_replaced = _was_raised_in(own_error, Task.replace)
@@ -626,7 +627,7 @@ def _build_failed_outcome(
     return outcome
 
 
-def _find_caught_outcome(errors: CaughtErrors, state: str) -> Outcome:
+def find_caught_outcome(errors: CaughtErrors, state: str) -> Outcome:
     """Return the outcome of a task that logged or reported an error, and then returned or raised `Ignore`."""
     has_returned = state == states.SUCCESS
     has_logged_error = errors.has_logged and has_returned
@@ -653,14 +654,14 @@ def _find_caught_outcome(errors: CaughtErrors, state: str) -> Outcome:
     )
 
 
-def _find_first_error(error: BaseException) -> BaseException:
+def find_first_error(error: BaseException) -> BaseException:
     """Return the task's own exception if Celery raised `error` while handling it, and otherwise return `error`.
 
     For example, the result backend can raise `error` while Celery is storing the task's failure.
     """
     frame = error.__traceback__ and error.__traceback__.tb_frame
     first, context = error, error.__context__
-    for _ in range(_MAX_DEPTH):
+    for _ in range(_MAX_CONTEXT_DEPTH):
         if context is None:
             break
         # Keep the earliest exception that Celery's trace function (`frame`) has caught, and skip those that the task
@@ -682,8 +683,8 @@ signals.task_prerun.connect(_prepare_task)
 signals.task_failure.connect(_keep_variables)
 signals.task_postrun.connect(_record_outcome)
 signals.task_internal_error.connect(_record_internal_error)
-signals.before_task_publish.connect(_pass_on_token)
-signals.before_task_publish.connect(_pass_on_periodic_mark)
-signals.before_task_publish.connect(_pass_on_reprs)
-signals.before_task_publish.connect(_pass_on_warnings)
-signals.after_task_publish.connect(_record_publish)
+signals.before_task_publish.connect(pass_on_token)
+signals.before_task_publish.connect(pass_on_periodic_mark)
+signals.before_task_publish.connect(pass_on_reprs)
+signals.before_task_publish.connect(pass_on_warnings)
+signals.after_task_publish.connect(record_publish)

@@ -468,7 +468,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
             self.end_if_killed()
         else:
             self.has_lost_process = isinstance(error, SystemExit | WorkerLostError)
-        with self.handling_failure(outcome or _describe_error(error, exc_info.traceback)):
+        with self.handling_failure(outcome or describe_pool_error(error, exc_info.traceback)):
             return super().on_failure(exc_info, *args, **kwargs)
 
     def on_timeout(self, soft: bool, timeout: float) -> Any:
@@ -476,7 +476,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
             self.has_reached_soft_limit = True  # The task may catch the exception, and fail with any other.
             journal.mark(self.get_slot(), journal.SOFT_LIMIT)
             return super().on_timeout(soft, timeout)
-        with self.handling_failure(_describe_error(TimeLimitExceeded(timeout))):
+        with self.handling_failure(describe_pool_error(TimeLimitExceeded(timeout))):
             return super().on_timeout(soft, timeout)
 
     @contextmanager
@@ -505,7 +505,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     def reject(self, requeue: bool = False) -> None:
         if self.time_start is None:  # The task has not started, for example because its ETA is out of range.
-            self.end(_describe_error(sys.exception() or Reject("The worker rejected the task before it started.")))
+            self.end(describe_pool_error(sys.exception() or Reject("The worker rejected the task before it started.")))
         if requeue and not self.acknowledged:
             self.outcome = Outcome(states.RETRY)
             self.is_requeued = True
@@ -726,7 +726,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
             yield STILL_QUEUED_WARNING
 
 
-def _describe_error(error: BaseException, trace: str = "") -> Outcome:
+def describe_pool_error(error: BaseException, trace: str = "") -> Outcome:
     """Return the outcome for an error that only the main process has seen, such as the loss of a pool process.
 
     `trace` is the traceback as text, if the pool has provided one.

@@ -7,7 +7,7 @@ import pytest
 from celery import Celery, Task
 from celery.exceptions import ChordError
 
-from deadletters.client.hooks.request import _describe_error
+from deadletters.client.hooks.request import describe_pool_error
 from deadletters.client.replay.command import is_same_failure
 from deadletters.client.storage.capture import _describe_parameters
 from deadletters.common.calls import get_parameters, name_arguments
@@ -87,11 +87,11 @@ def test_arguments_that_celery_quotes_in_an_error_are_left_out(app, user):
     chord_error = ChordError(f"Dependency 1 raised {result.result!r}")
 
     for error, trace in ((result.result, ""), (result.result, result.traceback), (chord_error, "")):
-        text = _describe_error(error, trace).failure.text
+        text = describe_pool_error(error, trace).failure.text
         assert SECRET not in text
         assert "retry shop.login[1]" in text
 
-    new = _describe_error(result.result).failure.text
+    new = describe_pool_error(result.result).failure.text
     assert is_same_failure(new, new.replace("login[1]", "login[1] args:(1,) kwargs:{}"))  # From an older worker.
 
 
