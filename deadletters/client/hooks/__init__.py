@@ -1,8 +1,9 @@
 """Hook into a Celery worker and its pool, to observe how each task ends.
 
 Start with `worker`, which installs the hooks in the worker's main process. There, `request` writes each task's records.
-`attempts` runs next to the task, often in a pool process, and tells `request` the outcome. `caught` notices errors that
-a task catches itself. `beat` and `chords` each deal with the Celery feature of that name.
+`attempts` runs next to the task, often in a pool process, and tells `request` the outcome, which `outcomes` derives.
+`publishing` adds headers to the task's retries, and `caught` notices errors that the task catches itself. `beat` and
+`chords` each deal with the Celery feature of that name.
 
 Terms:
     Outcome: How one attempt ended: one of Celery's states and, for a failure, the error.

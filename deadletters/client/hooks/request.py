@@ -33,7 +33,9 @@ from kombu.entity import Queue
 from kombu.message import Message
 
 from deadletters.client.error_classes import name_classes
-from deadletters.client.hooks.attempts import Attempt, ObservedTrace, Outcome, TraceResult, take_outcome
+from deadletters.client.hooks.attempt_state import Attempt, Outcome
+from deadletters.client.hooks.attempts import ObservedTrace, TraceResult, take_outcome
+from deadletters.client.hooks.outcomes import UNKNOWN_OUTCOME_WARNING, describe_pool_error
 from deadletters.client.logs import log
 from deadletters.client.messaging.binding import ArgumentsMoved, SignatureChanged, bind_message, update_parameters
 from deadletters.client.messaging.brokers import describe_broker
@@ -61,10 +63,8 @@ from deadletters.client.storage.capture import Capture
 from deadletters.client.storage.crashes import TaskKey
 from deadletters.client.storage.deliveries import CRASH_LOOP, Deliveries, Delivery, describe_success
 from deadletters.common.argument_reprs import REPR_HEADERS, find_hiding_reprs
-from deadletters.common.calls import remove_quoted_arguments
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import SourceReason
-from deadletters.common.failures.tracebacks import format_summary
 from deadletters.common.failures.warnings import (
     CAUGHT_WARNING,
     INTERRUPTED_WARNING,
@@ -80,9 +80,6 @@ STILL_QUEUED_WARNING = LetterWarning(
     WarningCode.IN_FLIGHT,
     "The worker did not remove this task from the broker, which may deliver it again, for example after a restart. "
     "Recovery could then run it twice.",
-)
-UNKNOWN_OUTCOME_WARNING = LetterWarning(
-    WarningCode.MAY_HAVE_RUN, "The task ended without reporting a result or an error. It may have done its work."
 )
 SIGNATURE_REFUSAL = (
     "{} Recover by position only if the arguments are already right, also for every other step of a workflow. "
@@ -724,19 +721,6 @@ class CapturingRequest(Request):  # type: ignore[misc]
             yield REDELIVERED_WARNING
         if is_queued or self.has_lost_connection:
             yield STILL_QUEUED_WARNING
-
-
-def describe_pool_error(error: BaseException, trace: str = "") -> Outcome:
-    """Return the outcome for an error that only the main process has seen, such as the loss of a pool process.
-
-    `trace` is the traceback as text, if the pool has provided one.
-    """
-    outcome = Outcome.from_error(error)
-    if isinstance(error, Terminated | TimeLimitExceeded | WorkerLostError):
-        # Omit the traceback, which would show the pool's supervisor instead of the task.
-        return replace(outcome, failure=Failure(message=format_summary(error)), warnings=(UNKNOWN_OUTCOME_WARNING,))
-    trace = remove_quoted_arguments(trace or "")
-    return replace(outcome, failure=replace(outcome.failure, trace=trace)) if trace and outcome.failure else outcome
 
 
 def keeps_rejected(message: Message, *, requeue: bool = False) -> bool:

@@ -18,7 +18,8 @@ from django.db import connections
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Now
 
-from deadletters.client.hooks.attempts import Attempt, ObservedTrace
+from deadletters.client.hooks.attempt_state import Attempt
+from deadletters.client.hooks.attempts import ObservedTrace
 from deadletters.client.messaging.brokers import describe_broker
 from deadletters.client.messaging.messages import BY_NAME_HEADER, PARAMETERS_HEADER
 from deadletters.common.tokens import TOKEN_HEADER, format_token

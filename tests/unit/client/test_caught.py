@@ -15,18 +15,13 @@ from celery.utils.log import LoggingProxy
 import queues
 from deadletters.client import Subject, Terminal, attributed, report_failure
 from deadletters.client.error_classes import name_classes
-from deadletters.client.hooks.attempts import (
-    CAUGHT_WARNING,
-    Attempt,
-    ObservedTrace,
-    Outcome,
-    TraceResult,
-)
+from deadletters.client.hooks.attempt_state import Attempt, Outcome
+from deadletters.client.hooks.attempts import ObservedTrace, TraceResult
 from deadletters.client.messaging.messages import Recovery, restart_task
 from deadletters.client.sending.silent_loggers import describe_silent_loggers
 from deadletters.client.storage.capture import Capture, Options
 from deadletters.common.error_digests import digest_error
-from deadletters.common.failures.warnings import RESENT_WARNING
+from deadletters.common.failures.warnings import CAUGHT_WARNING, RESENT_WARNING
 from deadletters.common.log_records import RecordFactory
 from deadletters.contents.errors.fingerprints import compute_fingerprint
 

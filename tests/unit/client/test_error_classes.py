@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from deadletters.client.hooks.attempts import Outcome
+from deadletters.client.hooks.attempt_state import Outcome
 from deadletters.client.storage.capture import Capture, Options
 
 

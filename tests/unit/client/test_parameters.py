@@ -7,7 +7,7 @@ import pytest
 from celery import Celery, Task
 from celery.exceptions import ChordError
 
-from deadletters.client.hooks.request import describe_pool_error
+from deadletters.client.hooks.outcomes import describe_pool_error
 from deadletters.client.replay.command import is_same_failure
 from deadletters.client.storage.capture import _describe_parameters
 from deadletters.common.calls import get_parameters, name_arguments

@@ -12,7 +12,8 @@ from celery.exceptions import Reject
 from django.views.decorators.debug import sensitive_variables
 
 from deadletters.client import connect, report_failure
-from deadletters.client.hooks.attempts import Attempt, ObservedTrace
+from deadletters.client.hooks.attempt_state import Attempt
+from deadletters.client.hooks.attempts import ObservedTrace
 from deadletters.common.log_records import RecordFactory
 
 

@@ -7,7 +7,7 @@ from django.db.models.functions import Now
 
 from deadletters.base.filters import LetterFilter
 from deadletters.base.filters.selection import Matching
-from deadletters.client.hooks.attempts import RECOVERY_LOGGED_WARNING
+from deadletters.client.hooks.outcomes import RECOVERY_LOGGED_WARNING
 from deadletters.client.messaging.messages import WORKFLOW_SENT_HEADER
 from deadletters.common import typed_json
 from deadletters.common.failures.warnings import CAUGHT_WARNING, WORKFLOW_SENT_WARNING
