@@ -9,7 +9,7 @@ against RabbitMQ's delivery limit, at which a quorum queue discards a message. T
 
 Recovering (`redeliver`) publishes through the default exchange, so that only the failed queue gets the message. It
 keeps the original routing keys where possible, because they may be needed to dead-letter the message again.
-`_plan_route` chooses the keys during the import, and `_publish` explains how they are sent.
+`_plan_route` chooses the keys during the import, and `Sender.publish` explains how they are sent.
 
 Three objects describe an imported message:
 
@@ -46,12 +46,7 @@ from amqp.exceptions import (
 )
 from django.utils.functional import cached_property
 
-from deadletters.client.messaging.messages import (
-    RECOVERED_TASK_HEADER,
-    ROUTING_HEADER,
-    get_own_token,
-    restart_task,
-)
+from deadletters.client.messaging.messages import RECOVERED_TASK_HEADER, ROUTING_HEADER, get_own_token, restart_task
 from deadletters.common.failures.reasons import FailureReason
 from deadletters.common.failures.warnings import LetterWarning, WarningCode
 from deadletters.common.publisher import MAX_NAME_BYTES, create_connection, disconnect, open_channel
@@ -111,7 +106,7 @@ _RETRY_HEADER = re.compile("retry|retries|attempt", re.IGNORECASE)
 
 
 @dataclass(frozen=True, kw_only=True)
-class _Delivery:
+class Delivery:
     """A message that was taken from a dead-letter queue and is not acknowledged yet.
 
     Attributes:
@@ -141,11 +136,11 @@ class _Delivery:
         return sha256(self.queue.encode() + self.body).hexdigest()[:16]
 
 
-class _LookupRefused(AMQPError):  # type: ignore[misc]  # py-amqp is untyped.
+class LookupRefused(AMQPError):  # type: ignore[misc]  # py-amqp is untyped.
     """The user may not look up a queue's name, so it is unknown whether that queue exists."""
 
 
-class _Session:
+class Session:
     """A broker connection, used by one thread at a time."""
 
     def __init__(self, url: str, ssl: Mapping[str, Any], timeout: float | None = None) -> None:
@@ -175,7 +170,7 @@ class _Session:
         try:
             return self._declarations.queue_declare(queue, passive=True)
         except AccessRefused as error:
-            raise _LookupRefused(
+            raise LookupRefused(
                 f'RabbitMQ refused to look up the name "{queue}". Give the user the write permission for ".*", or on '
                 f"RabbitMQ 4.2.6 and 4.3.0 the configure permission. ({error})"
             ) from error
@@ -198,7 +193,7 @@ class _Session:
         to `QUEUE_CACHE_SECONDS`.
 
         Raises:
-            _LookupRefused: The user lacks a permission.
+            LookupRefused: The user lacks a permission.
         """
         if not queue or len(queue.encode()) > MAX_NAME_BYTES:
             return None
@@ -233,7 +228,7 @@ class _Session:
 
         return [key if key != destination and is_safe(key) else destination for key in keys]
 
-    def take(self, queue: str) -> _Delivery | None:
+    def take(self, queue: str) -> Delivery | None:
         """Get the next message of a queue without acknowledging it. Return None if the queue is empty."""
         self.channel.connection.sock.settimeout(GET_TIMEOUT_SECONDS)
         message = self.channel.basic_get(queue)
@@ -255,7 +250,7 @@ class _Session:
                 is_repeat = True
             case _:
                 exchange, routing_key, is_repeat = info["exchange"], info["routing_key"], info["redelivered"]
-        return _Delivery(
+        return Delivery(
             queue=queue,
             tag=info["delivery_tag"],
             body=body,
@@ -275,6 +270,22 @@ class _Session:
             disconnect(self.connection)
 
 
+def connect(url: str, ssl: Mapping[str, Any], error_class: type[Exception]) -> Session:
+    try:
+        return Session(url, ssl)
+    except (OSError, AMQPError) as error:
+        raise error_class(describe_error(url, error)) from error
+
+
+def describe_error(url: str, error: Exception) -> str:
+    if isinstance(error, LookupRefused):
+        return str(error)
+    address = urlsplit(url).netloc.rpartition("@")[2]
+    if isinstance(error, AccessRefused | NotAllowed):
+        return f"RabbitMQ at {address} denied access. Check the user, password and virtual host. ({error})"
+    return f"The connection to RabbitMQ at {address} failed: {error}"
+
+
 @dataclass
 class _Backlog:
     """The progress of one import through one dead-letter queue.
@@ -292,7 +303,7 @@ class _Backlog:
     repeat_batch_size: int = 1
     consumers: int = 0
 
-    def measure(self, session: _Session) -> None:
+    def measure(self, session: Session) -> None:
         """Set `remaining` and `consumers` from the current state of the queue."""
         # An import that has just failed can briefly still count as a consumer.
         state = session.wait_for_consumers(self.queue, 0, seconds=1)
@@ -340,10 +351,7 @@ class RabbitMQConnector(BrokerConnector):
             raise ValueError("url must start with amqps:// if ssl is set.")
         self.url = url
         self.ssl = ssl or {}
-        # Keyed by process id, because a forked child must not use its parent's sockets.
-        self._idle_sessions: defaultdict[int, deque[_Session]] = defaultdict(deque)
-        # Values of the `user_id` property that RabbitMQ does not allow this connection to send.
-        self._refused_users: set[object] = set()
+        self._sender = Sender(url, self.ssl)
 
     def check_options(self) -> None:
         self.custom_format.load_reader()
@@ -355,10 +363,10 @@ class RabbitMQConnector(BrokerConnector):
 
     def find_unconsumed(self, queues: Collection[str]) -> Collection[str]:
         try:
-            with closing(_Session(self.url, self.ssl, CONSUMER_CHECK_SECONDS)) as session:
+            with closing(Session(self.url, self.ssl, CONSUMER_CHECK_SECONDS)) as session:
                 return [queue for queue in queues if not session.count_consumers(queue)]
         except (OSError, AMQPError) as error:
-            raise ConnectorError(self._describe_error(error)) from error
+            raise ConnectorError(describe_error(self.url, error)) from error
 
     def fetch(self, cursor: Any) -> Generator[Batch]:
         """Yield the messages that are in the queues now, taking one batch from each queue in turn.
@@ -406,7 +414,7 @@ class RabbitMQConnector(BrokerConnector):
                 try:
                     until_empty = iter(partial(session.take, queue), None)
                     deliveries = list(islice(until_empty, count))
-                    messages = [self._convert(session, delivery, may_be_stored=False) for delivery in deliveries]
+                    messages = [convert(self, self.custom_format, session, delivery) for delivery in deliveries]
                     counted = [delivery for delivery in deliveries if delivery.delivery_count]
                     moved = [self._move_to_end(session, delivery) for delivery in counted].count(True)
                 except (OSError, AMQPError) as error:
@@ -414,7 +422,7 @@ class RabbitMQConnector(BrokerConnector):
             warning = f'{moved} messages are now at the end of "{queue}", so that they do not reach its delivery limit.'
             yield Batch(messages=messages, warnings=[warning] if moved else [])
 
-    def _fetch_batch(self, session: _Session, backlog: _Backlog, unsettled: Counter[str]) -> Iterator[Batch]:
+    def _fetch_batch(self, session: Session, backlog: _Backlog, unsettled: Counter[str]) -> Iterator[Batch]:
         """Take the next messages of a queue, and yield them as at most one `Batch`.
 
         `unsettled` counts, by checksum, the messages that are stored but not acknowledged. It is updated in place: the
@@ -455,7 +463,7 @@ class RabbitMQConnector(BrokerConnector):
                 may_be_stored = delivery.is_repeat and unsettled[delivery.checksum] > 0
                 # A redelivered message uses up its old entry, so that `update` below does not count it twice.
                 unsettled[delivery.checksum] -= int(may_be_stored)
-                messages.append(self._convert(session, delivery, may_be_stored=may_be_stored))
+                messages.append(convert(self, self.custom_format, session, delivery, may_be_stored=may_be_stored))
             unsettled.update(checksums)
             yield Batch(
                 messages=messages,
@@ -473,9 +481,9 @@ class RabbitMQConnector(BrokerConnector):
                     if delivery.is_repeat and not self._move_to_end(session, delivery):
                         break
 
-    def _take_batch(self, session: _Session, backlog: _Backlog) -> list[_Delivery]:
+    def _take_batch(self, session: Session, backlog: _Backlog) -> list[Delivery]:
         """Take messages from a queue until it is empty or the batch is full, without acknowledging them."""
-        deliveries: list[_Delivery] = []
+        deliveries: list[Delivery] = []
         size = 0
         while backlog.remaining and len(deliveries) < BATCH_SIZE and size < BATCH_BYTES:
             delivery = session.take(backlog.queue)
@@ -492,7 +500,7 @@ class RabbitMQConnector(BrokerConnector):
         backlog.repeat_batch_size = min(2 * backlog.repeat_batch_size, BATCH_SIZE)
         return deliveries
 
-    def _move_to_end(self, session: _Session, delivery: _Delivery) -> bool:
+    def _move_to_end(self, session: Session, delivery: Delivery) -> bool:
         """Publish a copy of a message to the end of its queue, and acknowledge the original.
 
         This resets the delivery count, and keeps the message from blocking those behind it. Return False, without
@@ -503,102 +511,11 @@ class RabbitMQConnector(BrokerConnector):
         headers.pop("CC", None)  # RabbitMQ would also deliver the copy to the queues that CC names.
         headers[REQUEUED_HEADER] = [delivery.exchange, delivery.routing_key]
         try:
-            self._publish(delivery.body, headers, delivery.properties, delivery.queue)
+            self._sender.publish(delivery.body, headers, delivery.properties, delivery.queue)
         except NotReady, PublishUnconfirmed, Terminal:
             return False
         session.channel.basic_ack(delivery.tag)
         return True
-
-    def _convert(self, session: _Session, delivery: _Delivery, *, may_be_stored: bool) -> ImportedMessage:
-        """Convert a delivery to an `ImportedMessage`, applying the `header_names` and `envelope_reader` options.
-
-        `may_be_stored` means that an interrupted import may have stored this message already.
-        """
-        reading = self.custom_format.read(delivery.body, delivery.routing_key.encode(), [*delivery.headers.items()])
-        delivery = replace(delivery, body=reading.body, headers=dict(reading.headers))
-        message = self._build_message(session, delivery, reading, may_be_stored=may_be_stored)
-        # `reading.complete` hashes the message, so that it is recognised if it is recovered and fails again. The hash
-        # must omit the properties that can change on the way.
-        ignored = ("timestamp", "header_types", "user_id", "message_id" if reading.is_unwrapped else "")
-        compared = {f"property {name}": value for name, value in delivery.properties.items() if name not in ignored}
-        # Hash the routing key only if it comes from an envelope. Any other key merely led to the dead-letter queue.
-        reading = replace(reading, key=reading.key if reading.is_unwrapped else None)
-        return reading.complete(message, remove_failure_headers(delivery.headers) | compared)
-
-    def _add_reading(self, diagnosis: Diagnosis, reading: Reading) -> Diagnosis:
-        """Return `diagnosis` with the original queue and routing key that a team's custom format gives, if any.
-
-        Any sender can write these values, so a queue that the connector's options do not list is marked as a guess.
-        """
-        # `origin` is the queue where the message says that it failed. A dead-letter queue (`self.queues`) is ignored.
-        # If `origin` differs from the diagnosed queue, start a new diagnosis, without that queue's routing keys.
-        if reading.origin and reading.origin not in self.queues and reading.origin != diagnosis.queue:
-            diagnosis = Diagnosis(failure=diagnosis.failure, type=diagnosis.type, queue=reading.origin)
-            if reading.origin not in self.list_queues():
-                doubt = (
-                    f'Only the message itself says that it failed in "{reading.origin}", which is not in known_queues.'
-                )
-                diagnosis = replace(diagnosis, doubt=doubt, is_guess=True)
-        if reading.is_unwrapped and reading.key:
-            diagnosis = replace(diagnosis, routing_keys=[reading.key.decode(errors="replace")])
-        return diagnosis
-
-    def _build_message(
-        self, session: _Session, delivery: _Delivery, reading: Reading, *, may_be_stored: bool
-    ) -> ImportedMessage:
-        """Build the `ImportedMessage` for an unwrapped delivery, with its error, destination and warnings."""
-        queue, headers = delivery.queue, delivery.headers
-        properties = dict(delivery.properties)
-        diagnosis = diagnose(headers, queue, session.count_consumers, self.queues, delivery.body)
-        diagnosis = self._add_reading(diagnosis, reading)
-        route = _build_route(diagnosis, headers, properties, [delivery.routing_key])
-        route = self.apply_rules(route, queue, headers)
-        destination = route.destination or ""
-        reason = ""
-        if wire.UNREADABLE_HEADER in headers:
-            destination = ""
-            reason = "Its AMQP properties could not be decoded."
-        # `header_types` has the AMQP types of the headers (see `wire`). Keep only those that a recovery will send.
-        if types := remove_failure_headers(properties.pop("header_types", {})):
-            properties["header_types"] = types
-        routing, warnings = _plan_route(session, delivery, diagnosis, destination)
-        properties |= routing
-        warnings = [*route.warnings, *warnings]
-        contents = _read_contents(delivery, properties, destination or queue)
-        # `identify_task` cannot read a task's name from a body such as a pickle. The import then cannot merge this
-        # failure with the worker's report of it.
-        if contents.is_task and not identify_task(contents.headers, delivery.body, properties.get("content_type")):
-            warnings.append(UNPAIRED_TASK_WARNING)
-        if may_be_stored:
-            warnings.append(REPEAT_WARNING)
-        # Decide whether the import should check that this failure is not stored already:
-        # - With a failure time, which identifies the failure exactly, check every redelivered message.
-        # - Without one, check only a message that an interrupted import may have stored.
-        may_be_duplicate = delivery.is_repeat if diagnosis.failed_at else may_be_stored
-        return ImportedMessage(
-            body=contents.body,
-            type=route.type or destination or queue,
-            destination=destination or None,
-            route=route,
-            unrecoverable_reason=reason,
-            identity=contents.identity,
-            token=contents.token,
-            # A Celery task gets no variant, so that it matches the letter that its worker reports for the same failure.
-            variant="" if contents.is_task else _describe_variant(delivery, diagnosis),
-            failure_id=f"{diagnosis.failed_at} {diagnosis.attempts}" if diagnosis.failed_at else None,
-            is_first_fetch=not may_be_duplicate,
-            headers=contents.headers,
-            properties=properties,
-            failure=diagnosis.failure,
-            reason=diagnosis.reason,
-            failed_at=diagnosis.failed_at,
-            # Without a failure time, the time of sending shows whether the message predates an erasure of personal
-            # data.
-            sent_at=None if diagnosis.failed_at else parse_epoch(properties.get("timestamp")),
-            attempts=diagnosis.attempts,
-            imported_from=queue,
-            warnings=warnings,
-        )
 
     def redeliver(self, message: Redelivery) -> None:
         """Send a letter to its destination queue, with a recovery token and without the headers of earlier failures.
@@ -620,7 +537,7 @@ class RabbitMQConnector(BrokerConnector):
         diagnosis = diagnose(message.headers, "", count_consumers=lambda queue: int(queue == message.destination))
         keys = properties.get("routing_keys", ())
         # A key is unsafe if a queue has that name. The import has dropped such keys, and warned of it. If a stored key
-        # has become unsafe since, `_publish` must refuse the message instead of silently dropping the key.
+        # has become unsafe since, `Sender.publish` must refuse the message instead of silently dropping the key.
         is_planned = "routing_keys" in properties and not message.is_rerouted
         if message.is_rerouted:
             keys = diagnosis.routing_keys or keys
@@ -649,7 +566,7 @@ class RabbitMQConnector(BrokerConnector):
         if not task_id and (actor_message := dramatiq.parse_message(body)):
             # Dramatiq keeps the retry count, the token and the queue's name in the body.
             body = actor_message.restart(message.token, message.destination if message.is_rerouted else "")
-        self._publish(body, headers, properties, message.destination, keys, requires_keys=is_planned)
+        self._sender.publish(body, headers, properties, message.destination, keys, requires_keys=is_planned)
 
     def _read_letter(self, message: Redelivery) -> Redelivery:
         """Return the letter with the current `header_names` and `envelope_reader` options applied.
@@ -665,7 +582,33 @@ class RabbitMQConnector(BrokerConnector):
             properties["routing_keys"] = [reading.key.decode(errors="replace")]
         return replace(message, body=reading.body, headers=dict(reading.headers), properties=properties)
 
-    def _publish(
+    def close(self) -> None:
+        self._sender.close()
+
+    def _connect(self) -> Session:
+        return connect(self.url, self.ssl, ConnectorError)
+
+    def _describe_queue_error(self, queue: str, error: Exception) -> str:
+        if isinstance(error, NotFound):
+            return f'The queue "{queue}" does not exist or is unavailable.'
+        if isinstance(error, AMQPNotImplementedError):
+            return f'"{queue}" is a stream, which cannot be imported. Use a classic or quorum queue. ({error})'
+        if isinstance(error, ChannelError):
+            return f'The queue "{queue}" cannot be read: {error}.'
+        return describe_error(self.url, error)
+
+
+class Sender:
+    """Publishes messages over connections that it keeps open and reuses."""
+
+    def __init__(self, url: str, ssl: Mapping[str, Any]) -> None:
+        self.url, self.ssl = url, ssl
+        # Keyed by process id, because a forked child must not use its parent's sockets.
+        self._idle_sessions: defaultdict[int, deque[Session]] = defaultdict(deque)
+        # Values of the `user_id` property that RabbitMQ does not allow this connection to send.
+        self._refused_users: set[object] = set()
+
+    def publish(
         self,
         body: bytes,
         headers: Mapping[str, Any],
@@ -714,7 +657,7 @@ class RabbitMQConnector(BrokerConnector):
             if isinstance(error, ChannelError) and properties.get("user_id") is not None and "user_id" in str(error):
                 # Sending another user's ID needs RabbitMQ's "impersonator" tag. Try again without `user_id`.
                 self._refused_users.add(user)
-                return self._publish(body, headers, properties, queue, keys, requires_keys=requires_keys)
+                return self.publish(body, headers, properties, queue, keys, requires_keys=requires_keys)
             if isinstance(error, MessageNacked | AMQPError | OSError):
                 raise _convert_publish_error(error, queue) from error
             raise
@@ -727,10 +670,10 @@ class RabbitMQConnector(BrokerConnector):
         for session in self._idle_sessions.pop(os.getpid(), ()):
             disconnect(session.connection)
 
-    def _prepare_session(self, keys: Sequence[str], queue: str) -> tuple[_Session, list[str]]:
+    def _prepare_session(self, keys: Sequence[str], queue: str) -> tuple[Session, list[str]]:
         """Return a working session for publishing to `queue`, and the routing `keys` with unsafe ones replaced.
 
-        See `_Session.find_usable_keys` for the keys. An idle session is reused if it answers a ping. Otherwise a new
+        See `Session.find_usable_keys` for the keys. An idle session is reused if it answers a ping. Otherwise a new
         one is opened.
 
         Raises:
@@ -744,37 +687,14 @@ class RabbitMQConnector(BrokerConnector):
                 return session, session.find_usable_keys(keys, queue)
             except OSError, AMQPError:
                 disconnect(session.connection)
-        session = self._connect(NotReady)
+        session = connect(self.url, self.ssl, NotReady)
         try:
             return session, session.find_usable_keys(keys, queue)
         except (OSError, AMQPError) as error:
             disconnect(session.connection)
             # `NotReady` would also suspend the recoveries that need no lookup.
-            error_class = Terminal if isinstance(error, _LookupRefused) else NotReady
-            raise error_class(self._describe_error(error)) from error
-
-    def _connect(self, error_class: type[Exception] = ConnectorError) -> _Session:
-        try:
-            return _Session(self.url, self.ssl)
-        except (OSError, AMQPError) as error:
-            raise error_class(self._describe_error(error)) from error
-
-    def _describe_error(self, error: Exception) -> str:
-        if isinstance(error, _LookupRefused):
-            return str(error)
-        address = urlsplit(self.url).netloc.rpartition("@")[2]
-        if isinstance(error, AccessRefused | NotAllowed):
-            return f"RabbitMQ at {address} denied access. Check the user, password and virtual host. ({error})"
-        return f"The connection to RabbitMQ at {address} failed: {error}"
-
-    def _describe_queue_error(self, queue: str, error: Exception) -> str:
-        if isinstance(error, NotFound):
-            return f'The queue "{queue}" does not exist or is unavailable.'
-        if isinstance(error, AMQPNotImplementedError):
-            return f'"{queue}" is a stream, which cannot be imported. Use a classic or quorum queue. ({error})'
-        if isinstance(error, ChannelError):
-            return f'The queue "{queue}" cannot be read: {error}.'
-        return self._describe_error(error)
+            error_class = Terminal if isinstance(error, LookupRefused) else NotReady
+            raise error_class(describe_error(self.url, error)) from error
 
 
 def _convert_publish_error(error: Exception, queue: str) -> Exception:
@@ -787,6 +707,105 @@ def _convert_publish_error(error: Exception, queue: str) -> Exception:
     if isinstance(error, ChannelError):
         return Terminal(f"RabbitMQ refused the message: {error}")
     return PublishUnconfirmed(f"RabbitMQ did not confirm the message: {error}")
+
+
+def convert(
+    connector: BrokerConnector,
+    custom_format: CustomFormat,
+    session: Session,
+    delivery: Delivery,
+    *,
+    may_be_stored: bool = False,
+) -> ImportedMessage:
+    """Convert a delivery to an `ImportedMessage`, applying the `header_names` and `envelope_reader` options.
+
+    `may_be_stored` means that an interrupted import may have stored this message already.
+    """
+    reading = custom_format.read(delivery.body, delivery.routing_key.encode(), [*delivery.headers.items()])
+    delivery = replace(delivery, body=reading.body, headers=dict(reading.headers))
+    message = _build_message(connector, session, delivery, reading, may_be_stored=may_be_stored)
+    # `reading.complete` hashes the message, so that it is recognised if it is recovered and fails again. The hash
+    # must omit the properties that can change on the way.
+    ignored = ("timestamp", "header_types", "user_id", "message_id" if reading.is_unwrapped else "")
+    compared = {f"property {name}": value for name, value in delivery.properties.items() if name not in ignored}
+    # Hash the routing key only if it comes from an envelope. Any other key merely led to the dead-letter queue.
+    reading = replace(reading, key=reading.key if reading.is_unwrapped else None)
+    return reading.complete(message, remove_failure_headers(delivery.headers) | compared)
+
+
+def _add_reading(connector: BrokerConnector, diagnosis: Diagnosis, reading: Reading) -> Diagnosis:
+    """Return `diagnosis` with the original queue and routing key that a team's custom format gives, if any.
+
+    Any sender can write these values, so a queue that the connector's options do not list is marked as a guess.
+    """
+    # `origin` is the queue where the message says that it failed. A dead-letter queue (`queues`) is ignored.
+    # If `origin` differs from the diagnosed queue, start a new diagnosis, without that queue's routing keys.
+    if reading.origin and reading.origin not in connector.queues and reading.origin != diagnosis.queue:
+        diagnosis = Diagnosis(failure=diagnosis.failure, type=diagnosis.type, queue=reading.origin)
+        if reading.origin not in connector.list_queues():
+            doubt = f'Only the message itself says that it failed in "{reading.origin}", which is not in known_queues.'
+            diagnosis = replace(diagnosis, doubt=doubt, is_guess=True)
+    if reading.is_unwrapped and reading.key:
+        diagnosis = replace(diagnosis, routing_keys=[reading.key.decode(errors="replace")])
+    return diagnosis
+
+
+def _build_message(
+    connector: BrokerConnector, session: Session, delivery: Delivery, reading: Reading, *, may_be_stored: bool
+) -> ImportedMessage:
+    """Build the `ImportedMessage` for an unwrapped delivery, with its error, destination and warnings."""
+    queue, headers = delivery.queue, delivery.headers
+    properties = dict(delivery.properties)
+    diagnosis = diagnose(headers, queue, session.count_consumers, connector.queues, delivery.body)
+    diagnosis = _add_reading(connector, diagnosis, reading)
+    route = _build_route(diagnosis, headers, properties, [delivery.routing_key])
+    route = connector.apply_rules(route, queue, headers)
+    destination = route.destination or ""
+    reason = ""
+    if wire.UNREADABLE_HEADER in headers:
+        destination = ""
+        reason = "Its AMQP properties could not be decoded."
+    # `header_types` has the AMQP types of the headers (see `wire`). Keep only those that a recovery will send.
+    if types := remove_failure_headers(properties.pop("header_types", {})):
+        properties["header_types"] = types
+    routing, warnings = _plan_route(session, delivery, diagnosis, destination)
+    properties |= routing
+    warnings = [*route.warnings, *warnings]
+    contents = _read_contents(delivery, properties, destination or queue)
+    # `identify_task` cannot read a task's name from a body such as a pickle. The import then cannot merge this
+    # failure with the worker's report of it.
+    if contents.is_task and not identify_task(contents.headers, delivery.body, properties.get("content_type")):
+        warnings.append(UNPAIRED_TASK_WARNING)
+    if may_be_stored:
+        warnings.append(REPEAT_WARNING)
+    # Decide whether the import should check that this failure is not stored already:
+    # - With a failure time, which identifies the failure exactly, check every redelivered message.
+    # - Without one, check only a message that an interrupted import may have stored.
+    may_be_duplicate = delivery.is_repeat if diagnosis.failed_at else may_be_stored
+    return ImportedMessage(
+        body=contents.body,
+        type=route.type or destination or queue,
+        destination=destination or None,
+        route=route,
+        unrecoverable_reason=reason,
+        identity=contents.identity,
+        token=contents.token,
+        # A Celery task gets no variant, so that it matches the letter that its worker reports for the same failure.
+        variant="" if contents.is_task else _describe_variant(delivery, diagnosis),
+        failure_id=f"{diagnosis.failed_at} {diagnosis.attempts}" if diagnosis.failed_at else None,
+        is_first_fetch=not may_be_duplicate,
+        headers=contents.headers,
+        properties=properties,
+        failure=diagnosis.failure,
+        reason=diagnosis.reason,
+        failed_at=diagnosis.failed_at,
+        # Without a failure time, the time of sending shows whether the message predates an erasure of personal
+        # data.
+        sent_at=None if diagnosis.failed_at else parse_epoch(properties.get("timestamp")),
+        attempts=diagnosis.attempts,
+        imported_from=queue,
+        warnings=warnings,
+    )
 
 
 def _build_route(
@@ -802,7 +821,7 @@ def _build_route(
 
 
 def _plan_route(
-    session: _Session, delivery: _Delivery, diagnosis: Diagnosis, destination: str
+    session: Session, delivery: Delivery, diagnosis: Diagnosis, destination: str
 ) -> tuple[dict[str, Any], list[LetterWarning]]:
     """Choose the routing keys and expiration for a future recovery, so that it resembles the original message.
 
@@ -823,7 +842,7 @@ def _plan_route(
     usable_keys = session.find_usable_keys(keys, destination) if destination else list(keys)
     # `has_way_back` means that RabbitMQ or a known framework dead-lettered the message, and should do so again.
     warnings = _warn_of_lost_key(delivery, diagnosis, keys, usable_keys) if diagnosis.has_way_back else [PARKED_WARNING]
-    # If the recovery keeps an original key, `_publish` adds the destination's name as an extra key. A retry through an
+    # If the recovery keeps an original key, `Sender` adds the destination's name as an extra key. A retry through an
     # exchange is then routed by that extra key too.
     if set(usable_keys) - {destination} and has_retry_loop(delivery.headers, destination):
         text = (
@@ -853,7 +872,7 @@ def _plan_route(
 
 
 def _warn_of_lost_key(
-    delivery: _Delivery, diagnosis: Diagnosis, keys: Sequence[str], usable_keys: Sequence[str]
+    delivery: Delivery, diagnosis: Diagnosis, keys: Sequence[str], usable_keys: Sequence[str]
 ) -> list[LetterWarning]:
     """Return a warning if the recovery lacks the routing key that leads back to the dead-letter queue, or else [].
 
@@ -884,7 +903,7 @@ class _Contents(NamedTuple):
     is_task: bool
 
 
-def _read_contents(delivery: _Delivery, properties: Mapping[str, Any], queue: str) -> _Contents:
+def _read_contents(delivery: Delivery, properties: Mapping[str, Any], queue: str) -> _Contents:
     """Return the body, identity and recovery token of a message that failed in `queue`.
 
     Celery and Dramatiq each keep the ID and the token in their own places.
@@ -902,7 +921,7 @@ def _read_contents(delivery: _Delivery, properties: Mapping[str, Any], queue: st
     return _Contents(body, headers, identity, token, is_task=bool(task_id))
 
 
-def _describe_variant(delivery: _Delivery, diagnosis: Diagnosis) -> str:
+def _describe_variant(delivery: Delivery, diagnosis: Diagnosis) -> str:
     """Return text that distinguishes messages with the same ID and body, for `ImportedMessage.variant`.
 
     It consists of the routing keys, headers and properties, except those that a failure or an import changes.
@@ -913,7 +932,7 @@ def _describe_variant(delivery: _Delivery, diagnosis: Diagnosis) -> str:
     return ascii([diagnosis.routing_keys or delivery.routing_key, kept])
 
 
-def _encode(session: _Session, headers: Mapping[str, Any], properties: Mapping[str, Any], queue: str) -> bytes:
+def _encode(session: Session, headers: Mapping[str, Any], properties: Mapping[str, Any], queue: str) -> bytes:
     """Encode a message's headers and properties for AMQP, and check RabbitMQ's size limits.
 
     RabbitMQ would close the connection on an invalid message, which would look like a broker failure.
