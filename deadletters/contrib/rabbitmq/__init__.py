@@ -1,7 +1,7 @@
 """Import failed messages from RabbitMQ's dead-letter queues, and send them again. See `docs/how-to/rabbitmq.md`.
 
-Start with `connector`. It uses `headers` to find out where and why a message failed, and `wire` to preserve the exact
-encoding of the message's properties.
+Start with `connector`. It takes messages through a `session`, and publishes them with `sender`. `conversion` uses
+`headers` to find out where and why a message failed. `wire` preserves the exact encoding of a message's properties.
 
 Terms:
     Quorum queue: RabbitMQ's replicated queue type. It counts how often a message is returned unacknowledged, and

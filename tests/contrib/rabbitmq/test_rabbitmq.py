@@ -23,7 +23,7 @@ from deadletters.connectors import TOKEN_HEADER, ConnectorError, destinations
 from deadletters.connectors.importing.importer import run_import, store_batch
 from deadletters.connectors.registry import get_connector
 from deadletters.contrib.rabbitmq import connector as rabbitmq
-from deadletters.contrib.rabbitmq import wire
+from deadletters.contrib.rabbitmq import conversion, wire
 from deadletters.letters.services import choose_destination, edit
 from deadletters.models import ConnectorState, DeadLetter, RecoveryRun, RecoveryStatus
 from deadletters.recovery.dispatcher import dispatch_runs
@@ -246,7 +246,7 @@ def test_message_from_a_retry_loop_goes_to_the_queue_that_rejected_it(broker, le
     retry_and_park()
     letter = import_letter(broker)
     assert any("adds the routing key" in warning for warning in get_warnings(letter))
-    assert rabbitmq.PARKED_WARNING.text in get_warnings(letter)
+    assert conversion.PARKED_WARNING.text in get_warnings(letter)
     assert_fails_again(broker, lea, letter, retry_and_park)
 
 
@@ -521,7 +521,7 @@ def test_celery_task_of_protocol_1_starts_afresh_and_keeps_its_token(broker, lea
     Producer(broker.channel).publish(task, routing_key=broker.work, **options)
     broker.reject(broker.work)
     letter = import_letter(broker)
-    assert get_warnings(letter) == ([] if serializer == "json" else [rabbitmq.UNPAIRED_TASK_WARNING.text])
+    assert get_warnings(letter) == ([] if serializer == "json" else [conversion.UNPAIRED_TASK_WARNING.text])
 
     recover_and_drain(letter, lea)
 
@@ -607,7 +607,7 @@ def test_message_of_an_unsupported_framework_is_stored_and_sent_unchanged(broker
     stamp = "X-Message-Stamp-Symfony\\Component\\Messenger\\Stamp\\RedeliveryStamp"
     broker.publish("", broker.dlq, body, {stamp: '[{"retryCount":3}]'})
     letter = import_letter(broker)
-    assert get_warnings(letter) == [rabbitmq.PARKED_WARNING.text]
+    assert get_warnings(letter) == [conversion.PARKED_WARNING.text]
 
     recover_and_drain(letter, lea)
 
@@ -902,7 +902,7 @@ def test_second_letter_of_an_interrupted_import_has_a_warning(broker):
 
     letters = import_from_source()
 
-    is_repeat = [rabbitmq.REPEAT_WARNING.text in get_warnings(letter) for letter in letters]
+    is_repeat = [conversion.REPEAT_WARNING.text in get_warnings(letter) for letter in letters]
     assert is_repeat == [False, False, True, True, False]
     assert ConnectorState.objects.get().cursor == {}
 
@@ -924,7 +924,7 @@ def test_failure_without_a_time_is_not_ignored_after_its_letter_was_recovered(br
     letter = import_letter(broker)
 
     assert (letter.recovery_status, letter.occurrence_count) == (RecoveryStatus.PENDING, 2)
-    assert (rabbitmq.REPEAT_WARNING.text in get_warnings(letter)) == was_stored
+    assert (conversion.REPEAT_WARNING.text in get_warnings(letter)) == was_stored
 
 
 @pytest.mark.parametrize("depth", [0, 40], ids=["readable", "unreadable"])
