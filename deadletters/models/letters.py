@@ -4,6 +4,7 @@ A `DeadLetter` stores a failed message and its latest failure. Each of its failu
 an edited payload is a `DeadLetterPayload`, and each recovery that another system has to run gets a `RecoveryToken`.
 """
 
+from dataclasses import dataclass
 from typing import Any, NamedTuple, Self
 from uuid import UUID
 
@@ -170,6 +171,16 @@ QUEUE_POSITION_SQL = "coalesce(source_row -> 'position', '0')"
 
 The value stays jsonb, because a cast to a number could fail for a row that another system has written.
 """
+
+
+@dataclass(kw_only=True)
+class RefusedToken:
+    """The columns of a `RecoveryToken` that say why its recovery could not be sent or run."""
+
+    refusal_code: str
+    refusal_text: str | None
+    refusal_parameters: str | None
+    fits_by_name: bool
 
 
 class DeadLetterQuerySet(models.QuerySet["DeadLetter"]):
@@ -604,12 +615,13 @@ class DeadLetter(NamedRow):
         return self.destination is not None or "unrecoverable_reason" not in self.origin
 
     @cached_property
-    def refused_token(self) -> RecoveryToken | None:
-        """The `RecoveryToken` of the last recovery, if that recovery could not be sent or run. Otherwise None."""
+    def refused_token(self) -> RefusedToken | None:
+        """The token of the last recovery, if that recovery could not be sent or run. Otherwise None."""
         if self.origin is None or not self.recoveries_total:
             return None
-        tokens = list(RecoveryToken.objects.raw("SELECT * FROM deadletters_get_refusal(%s)", [self.pk]))
-        return tokens[0] if tokens else None
+        sql = "SELECT refusal_code, refusal_text, refusal_parameters, fits_by_name FROM deadletters_get_refusal(%s)"
+        rows = fetch_all(sql, [self.pk])
+        return RefusedToken(**rows[0]._asdict()) if rows else None
 
     @property
     def refusal(self) -> str:
@@ -635,7 +647,7 @@ class DeadLetter(NamedRow):
         """
         if self.refused_token is None:
             return ""
-        return self.refused_token.refusal_code or ""
+        return self.refused_token.refusal_code
 
     @property
     def worker_name(self) -> str:
