@@ -7,6 +7,11 @@ SQL functions in `deadletters/lifecycle/sql/` write many of these tables.
 A value that is documented as "not masked" may contain secrets.
 """
 
+# An unfinished erasure resumes its search in the order in which the models are defined, so keep these imports first.
+from deadletters.models.history import DeadLetterPayload, Occurrence, RecoveryOutcome
+from deadletters.models.tokens import RecoveryToken
+
+# isort: split
 from deadletters.models.activity import AuditText, LegalHold, Note, OperatorAction, SavedView
 from deadletters.models.celery_queues import CeleryQueue, QueueProblem
 from deadletters.models.connectors import ConnectorState, MessageSuccess, TaskDelivery
@@ -26,17 +31,7 @@ from deadletters.models.groups import (
     MinuteTotal,
     SourceCount,
 )
-from deadletters.models.letters import (
-    UNRESOLVED,
-    DeadLetter,
-    DeadLetterPayload,
-    Disposition,
-    HoldReason,
-    Occurrence,
-    RecoveryOutcome,
-    RecoveryStatus,
-    RecoveryToken,
-)
+from deadletters.models.letters import DeadLetter
 from deadletters.models.reception import Reception
 from deadletters.models.recovery import (
     Generation,
@@ -53,6 +48,7 @@ from deadletters.models.schedules import Schedule
 from deadletters.models.search import IndexVersion, LetterSearchEntry
 from deadletters.models.source_limits import SourceLimit
 from deadletters.models.sources import Poller, RemoteSource, SourceToken, SourceWorker, TaskCount
+from deadletters.models.statuses import UNRESOLVED, Disposition, HoldReason, RecoveryStatus
 from deadletters.models.subjects import DeadLetterSubject, SubjectCount, SubjectDelta, SubjectRule, SubjectSettings
 
 __all__ = [

@@ -18,8 +18,9 @@ from django.db.models.functions import Left, Now
 from django.urls import reverse
 from django.utils.translation import gettext_lazy
 
-from deadletters.models.letters import OWNER_PREFIX, Disposition, RecoveryStatus
+from deadletters.models.letters import OWNER_PREFIX
 from deadletters.models.search import PENDING
+from deadletters.models.statuses import Disposition, RecoveryStatus
 from queues.models import Source
 from queues.models.names import NamedRow
 

@@ -1,15 +1,10 @@
-"""Dead letters and their history.
-
-A `DeadLetter` stores a failed message and its latest failure. Each of its failures is an `Occurrence`, each version of
-an edited payload is a `DeadLetterPayload`, and each recovery that another system has to run gets a `RecoveryToken`.
-"""
+"""The table of dead letters, with its indexes and the expressions that a query must repeat to use them."""
 
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Self
 from uuid import UUID
 
 from django.contrib.postgres.fields import ArrayField
-from django.contrib.postgres.functions import RandomUUID
 from django.contrib.postgres.indexes import GinIndex, OpClass
 from django.db import models
 from django.db.models import F, Q
@@ -18,13 +13,14 @@ from django.db.models.functions import Collate, Left, Now
 from django.db.models.lookups import IsNull
 from django.urls import reverse
 from django.utils.functional import cached_property
-from django.utils.translation import gettext, gettext_lazy
+from django.utils.translation import gettext
 
 from deadletters.client.messaging.messages import CELERY_FORMAT
 from deadletters.common.text import make_storable
 from deadletters.models.connectors import TaskDelivery
 from deadletters.models.origin import Origin
 from deadletters.models.sources import RemoteSource
+from deadletters.models.statuses import Disposition, RecoveryStatus
 from queues.core.sources import ALL_STREAMS
 from queues.db import fetch_all, fetch_value
 from queues.masking.text import mask_text
@@ -74,25 +70,6 @@ The condition must match `DeadLetter.is_routable`.
 OWN_STREAM_ID = models.Func("pk", "stream_id", function="deadletters_get_own_stream", output_field=models.UUIDField())
 """Annotate a queryset with `own_stream_id=OWN_STREAM_ID`, so that `DeadLetter.own_stream_id` needs no query."""
 
-
-class RecoveryStatus(models.IntegerChoices):
-    """The recovery state of a dead letter.
-
-    `RECOVERED` means that the code that handles the message returned without an error. `REDELIVERED` means only that
-    another system accepted the message: its consumer has neither confirmed the message nor failed again.
-    """
-
-    PENDING = 0, gettext_lazy("Open")
-    RECOVERING = 1, gettext_lazy("Recovering")
-    HELD = 2, gettext_lazy("Held")
-    RECOVERED = 3, gettext_lazy("Recovered")
-    PERMANENTLY_FAILED = 4, gettext_lazy("Given up")
-    REDELIVERED = 5, gettext_lazy("Unconfirmed")
-
-
-UNRESOLVED = (RecoveryStatus.PENDING, RecoveryStatus.RECOVERING, RecoveryStatus.HELD)
-"""The statuses of a letter that still needs a recovery or a decision."""
-
 HAS_UNPARSED_ERROR = Q(error_class=None, recovery_status__in=[RecoveryStatus.PENDING, RecoveryStatus.HELD])
 """Matches the letters whose error `groups.refingerprint.parse_errors` has yet to parse."""
 
@@ -107,33 +84,6 @@ class LetterFacts(NamedTuple):
     source_reason: str | None = None
     error_class: str | None = ""
     error_code: str | None = ""
-
-
-class Disposition(models.IntegerChoices):
-    """An operator's decision about a letter or group. It overrides the recovery policies."""
-
-    NONE = 0, gettext_lazy("None")
-    RETRY_NOW = 1, gettext_lazy("Recover")
-    HOLD_INDEFINITELY = 2, gettext_lazy("Hold")
-    MARK_PERMANENTLY_FAILED = 3, gettext_lazy("Give up")
-
-
-class HoldReason(models.TextChoices):
-    """The reason why the system, and not an operator, has put a letter on hold.
-
-    If two reasons apply, the letter keeps the reason that is listed first. `NOTED` marks a letter that got a note while
-    it was being recovered. Unlike `INSPECT`, which it becomes, it outlasts the failure of that recovery.
-    """
-
-    ERASED = "erased", gettext_lazy("Subject erased")
-    RESTORED = "restored", gettext_lazy("Database restored")
-    INSPECT = "inspect", gettext_lazy("Work may be done")
-    NOTED = "noted", gettext_lazy("Note added during recovery")
-    REFUSED = "refused", gettext_lazy("Recovery refused")
-    NEEDS_BUILD = "needs_build", gettext_lazy("Needs a new build")
-    NO_OUTCOME = "no_outcome", gettext_lazy("No result")
-    OLDER_RUN = "older_run", gettext_lazy("Older run of a schedule")
-    EXHAUSTED = "exhausted", gettext_lazy("Automatic recovery ended")
 
 
 # The columns and SQL expressions that determine why a letter waits.
@@ -688,214 +638,3 @@ class DeadLetter(NamedRow):
         This applies to every warning except those of the class `WarningClass.NOTICE`.
         """
         return fetch_value("SELECT deadletters_get_warning_restriction(%s)", [self.pk]) is not None
-
-
-class DeadLetterPayload(models.Model):
-    """One version of an edited letter's payload.
-
-    The first edit saves the original payload as version 1. The highest version is current. An edited payload is sent
-    under a new `message_id`, so that consumers do not discard it as a duplicate of the original.
-    """
-
-    pk = models.CompositePrimaryKey("dead_letter_id", "version")
-    dead_letter = models.ForeignKey(DeadLetter, models.CASCADE, db_index=False, related_name="payloads")
-    version = models.IntegerField()
-    envelope = JSONTextField()
-    envelope_raw = models.BinaryField(null=True)
-    envelope_bytes = models.IntegerField(null=True)
-    message_id = models.UUIDField()
-    edited_by = models.TextField(null=True)
-    reason = models.TextField(db_default="")
-    at = models.DateTimeField(db_default=Now())
-
-    class Meta:
-        db_table = "deadletters_payload_versions"
-        required_db_vendor = "postgresql"
-        default_permissions = ()
-        constraints = [
-            models.CheckConstraint(
-                name="deadletters_payload_versions_edits_have_an_editor",
-                condition=Q(version=1) | Q(edited_by__isnull=False),
-            ),
-        ]
-
-
-class RecoveryOutcome(models.TextChoices):
-    """How a recovery ended."""
-
-    RECOVERED = "recovered", gettext_lazy("Recovered")
-    REDELIVERED = "redelivered", gettext_lazy("Unconfirmed")
-    FAILED_AGAIN = "failed_again", gettext_lazy("Failed again")
-    FAILED_DIFFERENTLY = "failed_differently", gettext_lazy("Failed differently")
-    TIMED_OUT = "timed_out", gettext_lazy("Timed out")
-    SKIPPED = "skipped", gettext_lazy("Skipped")
-    REFUSED = "refused", gettext_lazy("Not completed")
-    WITHDRAWN = "withdrawn", gettext_lazy("Cancelled")
-
-
-class Occurrence(models.Model):
-    """One dead-lettering of a message, and the outcome of the recovery that followed it.
-
-    A letter shows only its latest failure. Occurrences, numbered from 1, preserve the history.
-
-    Attributes:
-        is_recovery_counted: The recovery counts towards the number of recoveries that the letter's policy allows.
-        recovery_policy_id: The policy that sent the recovery, on its schedule or after a deploy. The policy may
-            have been deleted since.
-        import_key: For an imported failure, the hash by which a repeated import recognises the failure.
-        replaced_fingerprint: The fingerprint that the failure had before its error was replaced. This happens when a
-            broker reports a failure first, and a worker then reports the same failure with its own error. Legal holds
-            on the group of the old fingerprint still protect the letter.
-    """
-
-    id = models.BigAutoField(primary_key=True)
-    dead_letter = models.ForeignKey(
-        DeadLetter, models.CASCADE, db_index=False, db_constraint=False, related_name="occurrences"
-    )
-    number = models.IntegerField()
-    dead_lettered_at = models.DateTimeField(db_default=Now())
-    dead_lettered_by = models.UUIDField(null=True)
-    generation = models.TextField()
-    cycle = models.IntegerField(db_default=1)
-    cause = models.TextField()
-    failure_reason = models.IntegerField()
-    error_text = models.TextField(null=True)
-    last_reported_error = models.TextField(null=True)
-    failure_detail = models.JSONField(null=True)
-    error_fingerprint = models.CharField(max_length=16, null=True)
-    error_fingerprint_version = models.SmallIntegerField(null=True)
-    attempts = models.IntegerField()
-    delays = models.IntegerField(db_default=0)
-    recovery_item_id = models.UUIDField(null=True)
-    recovery_sent_at = models.DateTimeField(null=True)
-    recovery_actor = models.TextField(null=True)
-    is_recovery_counted = models.BooleanField(db_default=False, editable=False)
-    recovery_policy_id = models.BigIntegerField(null=True, editable=False)
-    outcome = models.TextField(choices=RecoveryOutcome, null=True)
-    skip_reason = models.TextField(null=True)
-    recovery_ended_at = models.DateTimeField(null=True)
-    replaced_fingerprint = models.CharField(max_length=16, null=True, editable=False)
-    import_key = models.UUIDField(null=True, editable=False)
-    source_reason = models.TextField(null=True, editable=False)
-
-    class Meta:
-        db_table = "deadletters_occurrences"
-        required_db_vendor = "postgresql"
-        default_permissions = ()
-        required_db_features = ["supports_covering_indexes"]
-        constraints = [
-            models.UniqueConstraint(name="deadletters_occurrences_numbered", fields=["dead_letter", "number"]),
-            models.CheckConstraint(
-                name="deadletters_occurrences_outcome_follows_recovery",
-                condition=Q(outcome=None, recovery_ended_at=None)
-                | Q(outcome__isnull=False, recovery_ended_at__isnull=False, recovery_sent_at__isnull=False),
-            ),
-            models.CheckConstraint(
-                name="deadletters_occurrences_timestamps_in_range",
-                condition=timestamps_in_range("dead_lettered_at", "recovery_sent_at", "recovery_ended_at"),
-            ),
-        ]
-        indexes = [
-            # For the recently recovered letters on the overview.
-            models.Index(
-                name="deadletters_occurrences_ended",
-                fields=["-recovery_ended_at"],
-                include=["outcome"],
-                condition=Q(recovery_ended_at__isnull=False),
-            ),
-            # For the recoveries whose task may still be running. Every step of a run looks them up.
-            models.Index(
-                name="deadletters_occurrences_unsure",
-                fields=["recovery_ended_at"],
-                condition=Q(outcome__in=["timed_out", "refused", "withdrawn"]),
-            ),
-            # For the recent sends on the Policies page.
-            models.Index(
-                name="deadletters_occurrences_policy",
-                fields=["recovery_policy_id", "-recovery_sent_at"],
-                condition=Q(recovery_policy_id__isnull=False),
-            ),
-        ]
-
-
-class RecoveryToken(models.Model):
-    """The record of one recovery that sends a letter's message to another system, and of that message's outcome.
-
-    The message carries the token, so that a later failure or receipt can be matched with this recovery.
-
-    Several fields deal with a Celery task whose signature has changed since it failed. Suppose that `f(user, news)`
-    failed, and has since become `f(user, site, news)`. By position, the second argument would now be `site`. By name,
-    it would *move* to the third position. The worker refuses the recovery until an operator chooses between the two.
-
-    Attributes:
-        secret: The random part of the token that travels with the message. No page, export or archive includes it.
-        cycle: The delivery cycle (`DeadLetter.cycle`) that the recovery starts.
-        occurrence_number, edited_version, item_id: The failure, payload version and run item that were recovered.
-        by_name: An operator has chosen to pass the arguments by their stored names, even if that moves an argument.
-        by_position: An operator has overridden a refusal, and chosen to pass the arguments by position. The message is
-            sent without its parameter names.
-        sent_at: When the other system accepted the message. It is also set if nobody knows whether a send succeeded.
-        failed_at: When the message last failed, by the source's clock if possible.
-        dequeued_at: When the message left its queue for good, so that the broker will not deliver it again.
-        copy_failed_at: Like `failed_at`, but for a copy of the message that carried no token. Such a failure is
-            recorded on the letter's latest token.
-        other_letter_id: If a different message has failed while carrying this token, the letter of that message. Only
-            the first such letter is stored.
-        due_at: At first, the ETA until which the message stays in the outbox. Later, the time of the consumer's next
-            attempt.
-        retry_error: The error after which the consumer retries, or None if it has reported no retry. Not masked.
-        confirmed_at: When a receipt arrived.
-        succeeded_at: When the message last succeeded, if its receipt gave that time.
-        logged_warning: The first warning that the consumer logged, if the receipt included a warning. Not masked.
-        refusal_code, refusal_text: Why the message was not sent or not run. The code is a `Cause`, or the consumer's
-            own code.
-        refusal_source, refusal_build: The source of the worker that refused, and its build if that is known.
-        refusal_parameters: The parameter names of the worker that refused, if they would move an argument. An operator
-            then has to choose between `by_name` and `by_position`.
-        fits_by_name: The worker that refused would accept a recovery with `by_name`.
-        released_for_build: If the refusal put the letter on hold, the build whose deploy has ended that hold. It is ""
-            if a restart of the workers ended the hold, which happens when they have no common build name.
-        refused_at: When a consumer's refusal arrived.
-    """
-
-    id = models.BigAutoField(primary_key=True)
-    dead_letter = models.ForeignKey(
-        DeadLetter, models.CASCADE, db_index=False, db_constraint=False, related_name="tokens"
-    )
-    secret = models.UUIDField(unique=True, db_default=RandomUUID())
-    cycle = models.IntegerField()
-    occurrence_number = models.IntegerField()
-    edited_version = models.IntegerField(null=True)
-    item_id = models.UUIDField(null=True)
-    by_name = models.BooleanField(db_default=False)
-    by_position = models.BooleanField(db_default=False)
-    issued_at = models.DateTimeField()
-    sent_at = models.DateTimeField(null=True)
-    failed_at = models.DateTimeField(null=True)
-    dequeued_at = models.DateTimeField(null=True)
-    copy_failed_at = models.DateTimeField(null=True)
-    other_letter_id = models.UUIDField(null=True)
-    due_at = models.DateTimeField(null=True)
-    retry_error = models.TextField(null=True)
-    confirmed_at = models.DateTimeField(null=True)
-    succeeded_at = models.DateTimeField(null=True)
-    logged_warning = models.TextField(null=True)
-    refusal_code = models.TextField(null=True)
-    refusal_text = models.TextField(null=True)
-    refusal_source = models.TextField(null=True)
-    refusal_build = models.TextField(null=True)
-    refusal_parameters = models.TextField(null=True)
-    fits_by_name = models.BooleanField(db_default=False)
-    released_for_build = models.TextField(null=True)
-    refused_at = models.DateTimeField(null=True)
-
-    class Meta:
-        db_table = "deadletters_recovery_tokens"
-        required_db_vendor = "postgresql"
-        default_permissions = ()
-        indexes = [
-            models.Index(name="deadletters_tokens_letter", fields=["dead_letter"]),
-            models.Index(
-                name="deadletters_tokens_logged", fields=["item_id"], condition=Q(logged_warning__isnull=False)
-            ),
-        ]

@@ -20,8 +20,9 @@ from django.db.models.functions import Now
 from django.utils.translation import gettext_lazy as _
 from jmespath.exceptions import ArityError, JMESPathError, UnknownFunctionError
 
-from deadletters.models.letters import DeadLetter, RecoveryStatus
+from deadletters.models.letters import DeadLetter
 from deadletters.models.search import PENDING
+from deadletters.models.statuses import RecoveryStatus
 from queues.core.sources import SHORT_NAMES
 from queues.masking.text import MASK, mask_subject, mask_text
 

@@ -19,8 +19,7 @@ from deadletters.base.wakeups import wake_dispatcher_after
 from deadletters.connectors import destinations
 from deadletters.lifecycle.pauses import get_paused_sources
 from deadletters.lifecycle.transitions import ignore_etas, lock_calls
-from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun, RunKind, RunState
-from deadletters.models.letters import RecoveryToken
+from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun, RecoveryToken, RunKind, RunState
 from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.recovery import running_calls
 from deadletters.recovery.plan import Duplicates, Plan

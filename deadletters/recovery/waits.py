@@ -21,8 +21,8 @@ from deadletters.connectors.registry import get_connectors
 from deadletters.lifecycle.pauses import ALL_SOURCES, get_recovery_pauses
 from deadletters.live_queues.queries import pauses
 from deadletters.models import ConnectorState, DeadLetter, ItemState, RecoveryItem, RecoveryRun, RunState
-from deadletters.models.letters import RecoveryToken
 from deadletters.models.run_reasons import ItemReason, format_reason
+from deadletters.models.tokens import RecoveryToken
 from deadletters.recovery import gate, store
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs

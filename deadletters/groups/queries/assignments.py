@@ -8,8 +8,8 @@ from django.db.models.functions import Left
 from deadletters.groups.queries import group_rows, lookup
 from deadletters.groups.queries.unfinished import count_shares
 from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow, with_subjects
-from deadletters.models import DeadLetter, FailureGroup, GroupState
-from deadletters.models.letters import OWNER_PREFIX, UNRESOLVED
+from deadletters.models import UNRESOLVED, DeadLetter, FailureGroup, GroupState
+from deadletters.models.letters import OWNER_PREFIX
 
 MAX_OWNED_GROUPS = 1_000
 """The number of an owner's groups that are examined, starting with the most recently seen."""
