@@ -334,19 +334,19 @@ def get_action_label(code: str) -> str:
 
 def get_changes(action: OperatorAction, exclude: Collection[str] = ()) -> list[FieldChange]:
     """Return the old and new value of each field that an audit entry has changed, with secrets masked."""
-    before, after = (_mask_subject_id(_as_mapping(values)) for values in (action.before, action.after))
+    before, after = (mask_subject_id(as_mapping(values)) for values in (action.before, action.after))
     return [
         FieldChange(
-            label=_get_field_label(name),
-            before=_format_value(name, before[name]) if name in before else None,
-            after=_format_value(name, after[name]) if name in after else None,
+            label=get_field_label(name),
+            before=format_value(name, before[name]) if name in before else None,
+            after=format_value(name, after[name]) if name in after else None,
         )
-        for name in _list_changed_keys(before, after)
+        for name in list_changed_keys(before, after)
         if name not in exclude
     ]
 
 
-def _list_changed_keys(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[str]:
+def list_changed_keys(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[str]:
     """Return the keys whose values differ. A missing value equals an empty one."""
     pairs = {name: (before.get(name), after.get(name)) for name in {**before, **after} if name not in _HIDDEN_KEYS}
     return [name for name, (old, new) in pairs.items() if old != new and not (old in (None, "") and new in (None, ""))]
@@ -356,11 +356,11 @@ def mask_values(text: str) -> str:
     """Mask the JSON text of an entry's `before` or `after`, which is cut off if it exceeds `MAX_JSON_LENGTH`."""
     document = mask_json(text, is_complete=len(text) <= MAX_JSON_LENGTH)
     if isinstance(document.value, dict):
-        document = replace(document, value=_mask_subject_id(document.value))
+        document = replace(document, value=mask_subject_id(document.value))
     return document.text
 
 
-def _mask_subject_id(values: Mapping[str, Any]) -> Mapping[str, Any]:
+def mask_subject_id(values: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return recorded values with their "subject_id" masked according to their "subject_type", as for a legal hold."""
     if not values.get("subject_id"):
         return values
@@ -376,7 +376,7 @@ def describe(action: OperatorAction, target: str = "") -> str:
     `target` replaces the words for the affected object, such as "the group". The caller must mask the result.
     """
     code = action.action
-    before, after = _as_mapping(action.before), _as_mapping(action.after)
+    before, after = as_mapping(action.before), as_mapping(action.after)
     with_letters = not (target and code == "run_start")  # A run's title already has its number of letters.
     target = target or _name_target(action)
     # Without `after`, the summary of a recovery or an export would lack its outcome or format.
@@ -403,8 +403,8 @@ def describe(action: OperatorAction, target: str = "") -> str:
 
 def _describe_changes(summary: str, action: OperatorAction) -> str:
     """Extend a summary with the first changes that it does not express yet, such as "limit from 3 to 5"."""
-    before, after = _as_mapping(action.before), _as_mapping(action.after)
-    names = [name for name in _list_changed_keys(before, after) if name in before and name in after]
+    before, after = as_mapping(action.before), as_mapping(action.after)
+    names = [name for name in list_changed_keys(before, after) if name in before and name in after]
     names = [name for name in names if name not in ("is_active", "lifted_at", "lifted_by", "position")]
     phrases = [_describe_change(name, before[name], after[name]) for name in names[:MAX_SUMMARY_CHANGES]]
     if len(names) > MAX_SUMMARY_CHANGES:
@@ -414,7 +414,7 @@ def _describe_changes(summary: str, action: OperatorAction) -> str:
 
 def _describe_change(name: str, old: object, new: object) -> str:
     def shorten(value: object) -> str:
-        return Truncator(_format_value(name, value)).chars(MAX_SUMMARY_VALUE_LENGTH)
+        return Truncator(format_value(name, value)).chars(MAX_SUMMARY_VALUE_LENGTH)
 
     text = _("%(field)s from %(old)s to %(new)s")
     if name in _LIST_KEYS:
@@ -424,10 +424,10 @@ def _describe_change(name: str, old: object, new: object) -> str:
         text = _("added %(new)s") if name in _LIST_KEYS else _("%(field)s set to %(new)s")
     elif new in (None, ""):
         text = _("removed %(old)s") if name in _LIST_KEYS else _("%(field)s cleared")
-    return text % {"field": _get_field_label(name), "old": shorten(old), "new": shorten(new)}
+    return text % {"field": get_field_label(name), "old": shorten(old), "new": shorten(new)}
 
 
-def _get_field_label(name: str) -> str:
+def get_field_label(name: str) -> str:
     return str(_FIELD_LABELS.get(name) or get_label(name))
 
 
@@ -440,15 +440,15 @@ def _name_target(action: OperatorAction) -> str:
     if action.group_id:
         return _("the group")
     if action.action.startswith("legal_hold_"):  # A hold on a subject. An erasure replaces the recorded ID.
-        hold = _mask_subject_id(_as_mapping(action.after or action.before))
-        parts = [_format_value(key, hold[key]) for key in ("subject_type", "subject_id") if hold.get(key)]
+        hold = mask_subject_id(as_mapping(action.after or action.before))
+        parts = [format_value(key, hold[key]) for key in ("subject_type", "subject_id") if hold.get(key)]
         return " ".join(Truncator(part).chars(MAX_SUMMARY_VALUE_LENGTH) for part in parts) or _("a subject")
     return _("the message")
 
 
 def _describe_triage(action: OperatorAction, target: str) -> str:
     """Summarize a "triage" entry, such as "Held the letter, and assigned it to vera"."""
-    before, after = _as_mapping(action.before), _as_mapping(action.after)
+    before, after = as_mapping(action.before), as_mapping(action.after)
     formats = [_get_decision_format(before, after)]
     for name, (if_set, if_cleared) in _TRIAGE_FORMATS.items():
         if name == "owner" and action.actor and after.get(name) == action.actor:
@@ -461,7 +461,7 @@ def _describe_triage(action: OperatorAction, target: str) -> str:
         text = _("Changed the %(fields)s of %(target)s") if labels else _("Repeated a request for %(target)s")
         return text % {"fields": labels, "target": target}
 
-    values = defaultdict(str, {name: _format_value(name, value) for name, value in after.items()})
+    values = defaultdict(str, {name: format_value(name, value) for name, value in after.items()})
     summary = first % (values | {"target": target})
     for text in others:
         phrase = lower_first(text % (values | {"target": _("it")}))
@@ -598,7 +598,7 @@ def _format_amount(recorded: Mapping[str, Any]) -> str:
 
 def _format_counts(after: Mapping[str, Any], *, with_letters: bool = True) -> list[str]:
     """Return a phrase such as "3 letters" for each non-zero count in an entry."""
-    recorded = {**_as_mapping(after.get("plan")), **after}
+    recorded = {**as_mapping(after.get("plan")), **after}
     counts = defaultdict(int, {name: value for name, value in recorded.items() if isinstance(value, int)})
     # The run's settings (`plan`) can ask for more canaries than there are letters to send, so cap the number.
     counts["canary"] = min(counts["canary"], counts["letters"] - counts["to_skip"])
@@ -617,7 +617,7 @@ def _format_counts(after: Mapping[str, Any], *, with_letters: bool = True) -> li
     return [text % {"count": f"{counts[name]:,}"} for name, text in formats.items() if counts[name] > 0]
 
 
-def _format_value(name: str, value: Any) -> str:
+def format_value(name: str, value: Any) -> str:
     """Return the recorded value of the field `name` as masked, truncated text for display."""
     value = MASK if is_secret(name) else mask(value)
     if value is None or value == "":
@@ -636,5 +636,5 @@ def _format_value(name: str, value: Any) -> str:
     return truncate(dump_json(value) if isinstance(value, dict | list) else str(value), MAX_VALUE_LENGTH)
 
 
-def _as_mapping(value: Any) -> Mapping[str, Any]:
+def as_mapping(value: Any) -> Mapping[str, Any]:
     return value if isinstance(value, Mapping) else {}
