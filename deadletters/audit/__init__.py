@@ -1,7 +1,7 @@
 """The audit log, which records who did what.
 
-Start with `log`, which checks permissions and writes entries. `queries` reads entries, and `descriptions` turns them
-into text.
+Start with `log`, which checks permissions and writes entries. `queries` reads entries. `descriptions` summarizes an
+entry with the `action_texts`, and `changes` lists its values.
 
 Terms:
 

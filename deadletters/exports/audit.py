@@ -12,7 +12,8 @@ from django.utils import translation
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log, queries
-from deadletters.audit.descriptions import describe, mask_values
+from deadletters.audit.changes import mask_values
+from deadletters.audit.descriptions import describe
 from deadletters.base import permissions
 from deadletters.base.filters import AuditFilter
 from deadletters.common.json_text import RawJSON

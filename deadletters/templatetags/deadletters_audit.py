@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from django import template
 from django.utils.translation import gettext as _
 
-from deadletters.audit import descriptions
+from deadletters.audit import action_texts, changes, descriptions
 from deadletters.audit.queries import MAX_JSON_LENGTH, AuditEntry
 from deadletters.base.filters.audit import TARGETS
 from deadletters.base.filters.base import Chip
@@ -14,9 +14,9 @@ from deadletters.models import OperatorAction
 from queues.masking.text import mask_text
 
 register = template.Library()
-register.filter("action_label", descriptions.get_action_label)
+register.filter("action_label", action_texts.get_action_label)
 register.filter(descriptions.lower_first)
-register.filter("action_changes", descriptions.get_changes)
+register.filter("action_changes", changes.get_changes)
 
 
 _TARGET = "\x00"  # PostgreSQL cannot store this character, so no recorded value contains it.
@@ -48,4 +48,4 @@ def truncated_json(entry: AuditEntry) -> list[str]:
     texts = [text for text in (entry.before, entry.after) if text]
     if all(len(text) <= MAX_JSON_LENGTH for text in texts):
         return []
-    return [descriptions.mask_values(text) for text in texts]
+    return [changes.mask_values(text) for text in texts]

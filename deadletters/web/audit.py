@@ -10,7 +10,7 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
 from deadletters.audit import queries
-from deadletters.audit.descriptions import get_action_label
+from deadletters.audit.action_texts import get_action_label
 from deadletters.base import permissions
 from deadletters.base.display.sections import load_section
 from deadletters.base.filters import AuditFilter

@@ -7,7 +7,7 @@ from django.shortcuts import render
 from django.utils import timezone
 from django.views.decorators.http import require_http_methods
 
-from deadletters.audit.descriptions import FieldChange
+from deadletters.audit.changes import FieldChange
 from deadletters.base import permissions
 from deadletters.base.display.sections import Section, SectionError
 from deadletters.base.fields import LocalDateTimeField, ReasonField

@@ -23,7 +23,7 @@ from django.utils import timezone
 from django.utils.text import Truncator
 from django.utils.translation import gettext_lazy as _
 
-from deadletters.audit.descriptions import FieldChange
+from deadletters.audit.changes import FieldChange
 from deadletters.base.display import dates
 from deadletters.base.fields import ReasonField
 from deadletters.base.filters import SIZES

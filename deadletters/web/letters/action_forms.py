@@ -15,7 +15,7 @@ from django.core.validators import EMPTY_VALUES
 from django.urls import reverse
 from django.utils.translation import gettext_lazy as _
 
-from deadletters.audit.descriptions import FieldChange
+from deadletters.audit.changes import FieldChange
 from deadletters.base.digests import get_digest
 from deadletters.base.fields import ReasonField
 from deadletters.client.messaging.messages import SIGNATURE_CHANGED

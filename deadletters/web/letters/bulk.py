@@ -22,7 +22,7 @@ from django.utils import timezone, translation
 from django.utils.translation import gettext_lazy as _
 from django.views.decorators.http import require_http_methods, require_POST
 
-from deadletters.audit.descriptions import FieldChange
+from deadletters.audit.changes import FieldChange
 from deadletters.audit.log import authorize_selection
 from deadletters.base.digests import get_digest
 from deadletters.base.exceptions import error_message

@@ -21,7 +21,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_POST, require_safe
 
-from deadletters.audit.descriptions import FieldChange
+from deadletters.audit.changes import FieldChange
 from deadletters.base import permissions
 from deadletters.base.digests import get_digest
 from deadletters.base.filters import SOURCES, InboxFilter, MessageFilter, OutboxFilter, PerspectiveFilter

@@ -11,7 +11,7 @@ from django.shortcuts import get_object_or_404, redirect, render
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_http_methods
 
-from deadletters.audit.descriptions import FieldChange
+from deadletters.audit.changes import FieldChange
 from deadletters.audit.log import authorize
 from deadletters.base import permissions
 from deadletters.base.exceptions import StaleChange

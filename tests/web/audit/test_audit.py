@@ -12,7 +12,8 @@ from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from deadletters.audit import queries
-from deadletters.audit.descriptions import ACTIONS, describe
+from deadletters.audit.action_texts import ACTIONS
+from deadletters.audit.descriptions import describe
 from deadletters.base.filters import AuditFilter
 from deadletters.groups import rollup
 from deadletters.lifecycle.rules import GIVEN_UP, HELD, OPEN

@@ -10,7 +10,7 @@ from django.test import Client, RequestFactory
 from django.utils import timezone
 
 from deadletters.audit import log
-from deadletters.audit.descriptions import ACTIONS
+from deadletters.audit.action_texts import ACTIONS
 from deadletters.base.display import visits
 from deadletters.base.requests import get_client_address
 from deadletters.models import LegalHold, OperatorAction

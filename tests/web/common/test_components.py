@@ -9,7 +9,7 @@ from django.template.loader import render_to_string
 from django.test import RequestFactory
 from django.utils import timezone
 
-from deadletters.audit.descriptions import FieldChange
+from deadletters.audit.changes import FieldChange
 from deadletters.base.exceptions import field_error
 from deadletters.base.fields import LocalDateTimeField, ReasonField
 from deadletters.web.common.forms import VersionedActionForm

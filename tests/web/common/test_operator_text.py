@@ -6,7 +6,7 @@ from urllib.parse import urlencode
 import pytest
 from django.core.management import call_command
 
-from deadletters.audit.descriptions import mask_values
+from deadletters.audit.changes import mask_values
 from deadletters.audit.queries import MAX_JSON_LENGTH
 from deadletters.contrib.alerts.findings import NO_ACTION, Finding, build_notification
 from deadletters.contrib.alerts.models import AlertRule
