@@ -8,9 +8,9 @@ terms, such as `status:open`. Two kinds of term search the contents of letters:
 
 The table can be very large, so the terms are applied in three ways:
 
-1. Terms that a database index supports apply to all letters (`_apply_indexed_filters`). The letters that they select
+1. Terms that a database index supports apply to all letters (`apply_indexed_filters`). The letters that they select
    are the *candidates*.
-2. Terms without an index need a *scan*: a page checks them only against the newest candidates (`_scan`).
+2. Terms without an index need a *scan*: a page checks them only against the newest candidates (`scan`).
 3. A payload search reads the candidates from newest to oldest, until a deadline (`_search_payloads`).
 
 Text and payload searches read each letter's masked search entry, which workers build in the background (see
@@ -152,22 +152,22 @@ def get_page(filters: LetterFilter, *, now: datetime) -> LetterPage:
         filters: The filter, including the cursor and page size.
         now: The reference time for relative dates such as "24h".
     """
-    candidates = _apply_indexed_filters(filters, now)
+    candidates = apply_indexed_filters(filters, now)
     querysets: Sequence[QuerySet[DeadLetter]]
     stopped_at = None  # Where the next page resumes a payload search that has timed out.
     if filters.reads_payloads:
-        querysets = [_apply_scan_filters(letters, filters) for letters in candidates]
+        querysets = [apply_scan_filters(letters, filters) for letters in candidates]
         found_ids, stopped_at, timed_out = _search_payloads(candidates, filters, filters.size + 1)
         letters = fetch([DeadLetter.objects.filter(pk__in=found_ids)], None, filters.size + 1)
         skipped = [Omission.DEADLINE] if timed_out else []
     else:
-        querysets, truncated = _scan(candidates, filters)
+        querysets, truncated = scan(candidates, filters)
         letters = fetch(querysets, filters.after, filters.size + 1)
         skipped = [Omission.SCAN] if truncated else []
     rows = with_subjects(letters[: filters.size])
-    unindexed = _count_unindexed(filters, now, COUNT_CAP)
-    unsearchable = _count_unsearchable(filters, now, COUNT_CAP)
-    skipped += _list_omissions(unindexed, unsearchable)
+    unindexed = count_unindexed(filters, now, COUNT_CAP)
+    unsearchable = count_unsearchable(filters, now, COUNT_CAP)
+    skipped += list_omissions(unindexed, unsearchable)
 
     # `newest` ignores letters that are dated in the future. Polling from such a cursor would miss all new letters.
     cursors = (get_cursor(row) for row in rows if row.letter.dead_lettered_at <= now + MAX_CLOCK_SKEW)
@@ -187,15 +187,15 @@ def get_page(filters: LetterFilter, *, now: datetime) -> LetterPage:
 def find_omissions(filters: LetterFilter, now: datetime) -> list[Omission]:
     """Return the reasons why a filter's search may miss letters: some are not indexed yet, or are unsearchable."""
     # With a cap of 0, each count stops at the first letter.
-    return _list_omissions(_count_unindexed(filters, now, 0), _count_unsearchable(filters, now, 0))
+    return list_omissions(count_unindexed(filters, now, 0), count_unsearchable(filters, now, 0))
 
 
-def _count_unindexed(filters: LetterFilter, now: datetime, cap: int) -> int:
+def count_unindexed(filters: LetterFilter, now: datetime, cap: int) -> int:
     querysets = _get_unindexed(filters, now) if filters.reads_payloads or filters.q else ()
     return count_capped(querysets, cap, is_search=True) if querysets else 0
 
 
-def _count_unsearchable(filters: LetterFilter, now: datetime, cap: int) -> int:
+def count_unsearchable(filters: LetterFilter, now: datetime, cap: int) -> int:
     """Count the letters that a payload search may have missed, because their payloads are hidden or too large."""
     # With a `searchable` term, the user has already chosen what happens to such letters.
     if not filters.reads_payloads or filters.searchable:
@@ -204,7 +204,7 @@ def _count_unsearchable(filters: LetterFilter, now: datetime, cap: int) -> int:
     return count_capped(querysets, cap, is_search=True)
 
 
-def _list_omissions(unindexed: int, unsearchable: int) -> list[Omission]:
+def list_omissions(unindexed: int, unsearchable: int) -> list[Omission]:
     skipped = []
     if unindexed:
         skipped.append(Omission.INDEX)
@@ -234,10 +234,10 @@ def get_querysets(filters: LetterFilter, now: datetime) -> Sequence[QuerySet[Dea
 
     If a term has no database index, only the newest letters are checked. A payload search has no such limit.
     """
-    candidates = _apply_indexed_filters(filters, now)
+    candidates = apply_indexed_filters(filters, now)
     if filters.reads_payloads:
-        return [_apply_scan_filters(letters, filters) for letters in candidates]
-    querysets, _truncated = _scan(candidates, filters)
+        return [apply_scan_filters(letters, filters) for letters in candidates]
+    querysets, _truncated = scan(candidates, filters)
     return querysets
 
 
@@ -249,8 +249,8 @@ def select_matching(
     A search misses the letters that are not indexed yet. Recovered and unconfirmed letters are left out by default. To
     include them, pass `include_recovered` or filter by their status.
     """
-    candidates = _apply_indexed_filters(filters, now, include_recovered=include_recovered)
-    return [_apply_scan_filters(letters, filters) for letters in candidates]
+    candidates = apply_indexed_filters(filters, now, include_recovered=include_recovered)
+    return [apply_scan_filters(letters, filters) for letters in candidates]
 
 
 def select_newest(
@@ -263,10 +263,10 @@ def select_newest(
         letters. It can have fewer, because filters that no database index supports are applied after the cut. If
         `limit` is None, nothing is cut off.
     """
-    candidates = [letters.filter(condition) for letters in _apply_indexed_filters(filters, now)]
-    end = _find_cursor(candidates, offset=limit) if limit else None
+    candidates = [letters.filter(condition) for letters in apply_indexed_filters(filters, now)]
+    end = find_cursor(candidates, offset=limit) if limit else None
     is_newer = newer_than(end)
-    return [_apply_scan_filters(letters.filter(is_newer), filters) for letters in candidates], end is not None
+    return [apply_scan_filters(letters.filter(is_newer), filters) for letters in candidates], end is not None
 
 
 def select_for_action(
@@ -289,7 +289,7 @@ def select_for_action(
     unindexed_ids = [pk for letters in unindexed for pk in letters.values_list("pk", flat=True)[: MAX_UNINDEXED + 1]]
     entries = []
     if len(unindexed_ids) <= MAX_UNINDEXED:
-        entries = list(search_index.build_entries(unindexed_ids, time.monotonic() + _get_search_seconds()))
+        entries = list(search_index.build_entries(unindexed_ids, time.monotonic() + get_search_seconds()))
     # The search is incomplete if any of these letters still has no entry. Letters that were just deleted do not matter.
     ids_without_entry = set(unindexed_ids) - {entry.pk for entry in entries}
     if DeadLetter.objects.filter(pk__in=ids_without_entry).exists():
@@ -316,19 +316,19 @@ def get_adjacent_querysets(filters: LetterFilter, cursor: Cursor, *, now: dateti
     """Return querysets of the matching letters on either side of the cursor, each ordered nearest first."""
     directions = [(newer_than(cursor), SORT_KEY), (older_than(cursor), ORDER)]
     querysets = []
-    for letters in _apply_indexed_filters(filters, now):
+    for letters in apply_indexed_filters(filters, now):
         for condition, ordering in directions:
             side = letters.filter(condition)
             if requires_scan(filters):
                 side = DeadLetter.objects.filter(pk__in=side.order_by(*ordering).values("pk")[:ADJACENT_SCAN_LIMIT])
-            querysets.append(_apply_scan_filters(side, filters).order_by(*ordering))
+            querysets.append(apply_scan_filters(side, filters).order_by(*ordering))
     return querysets
 
 
 def count(filters: LetterFilter, cap: int, *, now: datetime) -> tuple[int, bool]:
     """Count the matching letters up to `cap` + 1. The second result is False if a payload search has timed out."""
     if filters.reads_payloads:
-        found_ids, _stopped_at, timed_out = _search_payloads(_apply_indexed_filters(filters, now), filters, cap + 1)
+        found_ids, _stopped_at, timed_out = _search_payloads(apply_indexed_filters(filters, now), filters, cap + 1)
         return len(found_ids), not timed_out
     return count_capped(get_querysets(filters, now), cap, is_search=bool(filters.q)), True
 
@@ -336,8 +336,8 @@ def count(filters: LetterFilter, cap: int, *, now: datetime) -> tuple[int, bool]
 def count_newer(filters: LetterFilter, cursor: Cursor | None, *, now: datetime) -> int:
     """Count the matching letters that are newer than the cursor, stopping at COUNT_CAP + 1."""
     condition = newer_than(cursor) & Q(dead_lettered_at__lte=now + MAX_CLOCK_SKEW)
-    candidates = [letters.filter(condition) for letters in _apply_indexed_filters(filters, now)]
-    querysets, _truncated = _scan(candidates, filters)
+    candidates = [letters.filter(condition) for letters in apply_indexed_filters(filters, now)]
+    querysets, _truncated = scan(candidates, filters)
     return count_capped(querysets)
 
 
@@ -432,7 +432,7 @@ def _match_logged_warning(run_id: UUID | None) -> Q:
     return Q(pk__in=tokens.exclude(Exists(later)).values("dead_letter"))
 
 
-def _apply_indexed_filters(
+def apply_indexed_filters(
     filters: LetterFilter, now: datetime, *, include_recovered: bool = True
 ) -> Sequence[QuerySet[DeadLetter]]:
     """Return the letters that match those terms of a filter that a database index supports, as disjoint querysets."""
@@ -524,7 +524,7 @@ def _get_search_text(filters: LetterFilter) -> str:
     return filters.q
 
 
-def _apply_scan_filters(letters: QuerySet[DeadLetter], filters: LetterFilter) -> QuerySet[DeadLetter]:
+def apply_scan_filters(letters: QuerySet[DeadLetter], filters: LetterFilter) -> QuerySet[DeadLetter]:
     """Apply the terms of a filter that no database index supports."""
     if filters.reads_payloads:
         letters = payload_search.filter_letters(letters, filters)
@@ -564,7 +564,7 @@ def _exists(querysets: Sequence[QuerySet[DeadLetter]]) -> bool:
     return bool(querysets) and count_capped(querysets, 0, is_search=True) > 0
 
 
-def _get_search_seconds() -> float:
+def get_search_seconds() -> float:
     """Return the time limit of a search. It leaves half of a page's timeout for the page's other work."""
     return conf().page_timeout_seconds / 2
 
@@ -581,7 +581,7 @@ def _search_payloads(
         A tuple (letter IDs, cursor from which to resume, whether the search timed out). After a timeout, the cursor is
         the end of the last finished window. It is None if there was no timeout, or if no window was finished.
     """
-    deadline = time.monotonic() + _get_search_seconds()
+    deadline = time.monotonic() + get_search_seconds()
     found_ids: list[UUID] = []
     start = filters.after
     size = FIRST_WINDOW
@@ -589,12 +589,12 @@ def _search_payloads(
         remaining = [letters.filter(older_than(start)) for letters in candidates]
         try:
             with statement_timeout(deadline - time.monotonic()):
-                end = _find_cursor(remaining, offset=size - 1)
-            window = [letters.filter(_up_to(end)) for letters in remaining]
+                end = find_cursor(remaining, offset=size - 1)
+            window = [letters.filter(up_to(end)) for letters in remaining]
             # `merge_newest` adds a LIMIT. The planner would then expect an early match, and look up the payloads one by
             # one. `is_among` prevents that, by moving the search into a subquery that is planned separately.
             matches = [
-                DeadLetter.objects.filter(text_search.is_among(_apply_scan_filters(letters, filters).values("pk")))
+                DeadLetter.objects.filter(text_search.is_among(apply_scan_filters(letters, filters).values("pk")))
                 for letters in window
             ]
             with statement_timeout(deadline - time.monotonic()):
@@ -612,7 +612,7 @@ def _search_payloads(
     return found_ids, resume_at, True
 
 
-def _up_to(cursor: Cursor | None) -> Q:
+def up_to(cursor: Cursor | None) -> Q:
     """Return a condition for the letter at the cursor and all newer letters, or for all letters if it is None."""
     if cursor is None:
         return Q()
@@ -630,7 +630,7 @@ def merge_newest(querysets: Iterable[QuerySet[Any, Any]], limit: int, offset: in
     return list(first.union(*others, all=True).order_by(*ORDER)[:limit])
 
 
-def _find_cursor(querysets: Iterable[QuerySet[Any, Any]], offset: int) -> Cursor | None:
+def find_cursor(querysets: Iterable[QuerySet[Any, Any]], offset: int) -> Cursor | None:
     """Skip the `offset` newest letters of each queryset. Return the cursor of the newest remaining letter, or None."""
     rows = merge_newest((letters.values_list(*SORT_KEY, named=True) for letters in querysets), 1, offset=offset)
     return Cursor(at=rows[0].dead_lettered_at, id=rows[0].dead_letter_id) if rows else None
@@ -638,7 +638,7 @@ def _find_cursor(querysets: Iterable[QuerySet[Any, Any]], offset: int) -> Cursor
 
 def _get_scan_condition(filters: LetterFilter) -> Q:
     """Return the condition for a filter's simple terms that have no database index. It is empty if there are none."""
-    if filters.names_secret:  # `_apply_indexed_filters` already matches nothing.
+    if filters.names_secret:  # `apply_indexed_filters` already matches nothing.
         return Q()
     lookups = {
         "cause": filters.cause,
@@ -664,7 +664,7 @@ def match_perspective(name: str) -> Q:
     return Q(perspective_name=name) | Q(perspective_name__in=keys)
 
 
-def _scan(
+def scan(
     candidates: Sequence[QuerySet[DeadLetter]], filters: LetterFilter
 ) -> tuple[Sequence[QuerySet[DeadLetter]], bool]:
     """Apply the filter's terms that have no database index.
@@ -678,7 +678,7 @@ def _scan(
     querysets = []
     truncated = False
     for letters in candidates:
-        matches = _apply_scan_filters(letters, filters)
+        matches = apply_scan_filters(letters, filters)
         if requires_scan(filters):
             # A range condition, unlike a LIMIT subquery, lets the index scan stop as soon as the page is full.
             first_skipped = letters.order_by(*ORDER).values_list("dead_lettered_at", "pk", named=True)[limit:].first()
