@@ -45,7 +45,7 @@ from deadletters.exports.shapes import (
     Time,
 )
 from deadletters.letters.calls import describe_task
-from deadletters.letters.queries import detail, listing
+from deadletters.letters.queries import detail, listing, pages
 from deadletters.letters.services.changes import require_reason
 from deadletters.lifecycle.rules import HELD, WarningClass
 from deadletters.models import DeadLetter, Decision, HoldReason
@@ -220,9 +220,9 @@ def export_letters(
     with translation.override(None):
         description = mask_text(filters.describe())
     filters = filters.frozen_at(now)
-    total, is_counted = listing.count(filters, MAX_LETTERS, now=now)
+    total, is_counted = pages.count(filters, MAX_LETTERS, now=now)
     # Some omissions apply to every page. If counting has timed out, the search for any page may do so too.
-    omissions = listing.get_page(replace(filters, size=1), now=now).skipped_messages
+    omissions = pages.get_page(replace(filters, size=1), now=now).skipped_messages
     if not is_counted:
         omissions[listing.Omission.DEADLINE.value] = str(listing.Omission.DEADLINE.label)
     caveats = check_complete(
@@ -234,7 +234,7 @@ def export_letters(
     with_payload = file_format is ExportFormat.JSON_LINES
 
     def iter_records() -> Iterator[list[dict[str, Any]]]:
-        for page in listing.iter_pages(filters, MAX_LETTERS, size=queries.PAGE_SIZE, now=now):
+        for page in pages.iter_pages(filters, MAX_LETTERS, size=queries.PAGE_SIZE, now=now):
             if page.skipped_messages.keys() - omissions.keys():
                 raise IncompleteExport(page.skipped_messages.values())
             for chunk in queries.iter_chunks(page.rows, with_payload=with_payload):
@@ -251,14 +251,14 @@ def export_letters(
 
 def list_letters(
     *, filters: LetterFilter, user: Any, limit: int, now: datetime
-) -> Iterator[tuple[listing.LetterPage, list[dict[str, Any]]]]:
+) -> Iterator[tuple[pages.LetterPage, list[dict[str, Any]]]]:
     """Yield up to `limit` of the newest matching letters, one page at a time.
 
     Each item is a pair: the `LetterPage`, which has the cursor for the next page, and the page's letters as masked
     dictionaries. Payloads are left out, and no audit entry is written.
     """
     log.authorize(user, permissions.VIEW)
-    for page in listing.iter_pages(filters, limit, size=queries.PAGE_SIZE, now=now):
+    for page in pages.iter_pages(filters, limit, size=queries.PAGE_SIZE, now=now):
         chunks = queries.iter_chunks(page.rows, with_payload=False)
         yield page, [serialize_row(letter, with_payload=False) for chunk in chunks for letter in chunk]
 

@@ -31,7 +31,7 @@ from deadletters.client.messaging.messages import CELERY_FORMAT
 from deadletters.connectors import destinations
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.contents.payloads.patches import Patch
-from deadletters.letters.queries import listing
+from deadletters.letters.queries import pages
 from deadletters.letters.services.edit import can_reveal
 from deadletters.lifecycle.transitions import Cancellation, cancel_recoveries
 from deadletters.models import DeadLetter, Decision, ItemState, RecoveryRun, RunKind, RunState
@@ -76,7 +76,7 @@ def prepare(*, user: Any, scope: Scope, reason: str = "", group_id: UUID | None 
     is_small = isinstance(scope, Letters)
     if isinstance(scope, Matching):
         group_id = group_id or scope.filters.group_id
-        count, _is_exact = listing.count(scope.filters, MAX_INLINE_SNAPSHOT, now=timezone.now())
+        count, _is_exact = pages.count(scope.filters, MAX_INLINE_SNAPSHOT, now=timezone.now())
         is_small = count <= MAX_INLINE_SNAPSHOT
     run = _create_run(scope, Plan(), actor, reason, kind=RunKind.MANUAL, group_id=group_id, sources=sources.as_list())
     log.record(

@@ -29,7 +29,7 @@ from deadletters.contents.payloads.secrets import PAGE_SECONDS, load_letter_secr
 from deadletters.groups.queries import group_rows
 from deadletters.groups.queries import listing as group_listing
 from deadletters.groups.queries.group_rows import GroupRow
-from deadletters.letters.queries import listing, text_search
+from deadletters.letters.queries import pages, text_search
 from deadletters.letters.queries.rows import LetterRow
 from deadletters.live_queues.queries.lookup import find_messages
 from deadletters.live_queues.queries.messages import MessagePage, QueuedMessage
@@ -114,7 +114,7 @@ def _search_everything_else(
     now = timezone.now()
     notes = search_notes(text[:MAX_TEXT], limit=MAX_ROWS)
     queued = load_section("queued messages", partial(find_messages, filters.q, MAX_ROWS))
-    letters = listing.get_page(LetterFilter(q=filters.q, size=MAX_ROWS), now=now)
+    letters = pages.get_page(LetterFilter(q=filters.q, size=MAX_ROWS), now=now)
 
     id_matches = _find_letters_by_id(_unquote(text), filters, letters.rows)
     in_stream = _find_letters_of_stream(filters, now)
@@ -123,7 +123,7 @@ def _search_everything_else(
         # No letter has this UUID as its ID, but an error text may contain it. `LetterFilter` treats a whole UUID as an
         # ID, so drop the first character to get a text search.
         filters = LetterFilter(q=filters.q[1:])
-        letters = listing.get_page(LetterFilter(q=filters.q, size=MAX_ROWS), now=now)
+        letters = pages.get_page(LetterFilter(q=filters.q, size=MAX_ROWS), now=now)
     rows_by_letter = {row.letter.pk: row for row in (*id_matches, *letters.rows, *in_stream)}  # Removes duplicates.
     rows = _exclude_letters_of(subjects.rows, list(rows_by_letter.values()), keep=id_matches)
     groups = [] if rows_by_letter else _find_groups(filters.q, now)
@@ -171,7 +171,7 @@ def _find_letters_by_id(text: str, filters: LetterFilter, rows: Sequence[LetterR
     # too. Skip this if the text looks like a secret, because a match would tell the user that they have guessed it.
     stored_id = get_source_id(text)
     if stored_id != filters.exact_id and mask_text(text) == text:
-        id_matches += listing.get_page(LetterFilter(q=str(stored_id), size=MAX_ROWS), now=timezone.now()).rows
+        id_matches += pages.get_page(LetterFilter(q=str(stored_id), size=MAX_ROWS), now=timezone.now()).rows
     return id_matches
 
 
@@ -180,7 +180,7 @@ def _find_letters_of_stream(filters: LetterFilter, now: datetime) -> list[Letter
     if filters.exact_id:  # `_find_letters_by_id` covers a stream's ID.
         return []
     name = filters.q
-    rows = listing.get_page(LetterFilter(stream=name, size=MAX_ROWS), now=now).rows
+    rows = pages.get_page(LetterFilter(stream=name, size=MAX_ROWS), now=now).rows
     secrets = load_letter_secrets([row.letter.pk for row in rows], PAGE_SECONDS)
     return [row for row in rows if not secrets[row.letter.pk].are_in(name)]
 

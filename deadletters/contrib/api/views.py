@@ -50,7 +50,7 @@ from deadletters.groups.queries.group_rows import build_rows
 from deadletters.groups.services import change_group
 from deadletters.letters import services
 from deadletters.letters.actions import ACTIONS
-from deadletters.letters.queries import detail, listing
+from deadletters.letters.queries import detail, pages
 from deadletters.models import DeadLetter, Note
 from deadletters.monitoring.sources import get_sources
 from deadletters.notes import services as note_services
@@ -108,7 +108,7 @@ class LetterList(Endpoint):
     @Operation(id="list_letters", filters=LetterFilter, response=shapes.LETTER_PAGE)
     def get(self, _request: Request, filters: LetterFilter) -> JSON:
         """List dead letters, newest first."""
-        page = listing.get_page(filters, now=timezone.now())
+        page = pages.get_page(filters, now=timezone.now())
         return shapes.LETTER_PAGE.serialize(page, rows=queries.load_chunk(page.rows, with_payload=False))
 
 

@@ -6,7 +6,7 @@ from django.utils import timezone
 
 from deadletters.base.filters import LetterFilter
 from deadletters.base.source_permissions import AllowedSources
-from deadletters.letters.queries import listing
+from deadletters.letters.queries import keyset, listing
 from deadletters.letters.queries.sources import get_filter_value
 from deadletters.models import DeadLetter
 from queues.masking.text import mask_text
@@ -25,7 +25,7 @@ def find_example(query: QueryDict, allowed: AllowedSources) -> DeadLetter | None
     if not filters.group:
         return None
     querysets = [letters.filter(allowed.as_filter()) for letters in listing.get_querysets(filters, timezone.now())]
-    letters = listing.fetch(querysets, None, 1)
+    letters = keyset.fetch(querysets, None, 1)
     if not letters:
         return None
     letter = letters[0]

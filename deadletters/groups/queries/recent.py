@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from django.utils import timezone
 
 from deadletters.base.filters import LetterFilter
-from deadletters.letters.queries import listing
+from deadletters.letters.queries import keyset, listing
 from deadletters.models import DeadLetter
 
 SAMPLE_SIZE = 200
@@ -42,7 +42,7 @@ class RecentLetters:
 def get_recent_letters(filters: LetterFilter) -> RecentLetters:
     """Load and summarize the newest letters of a group, which `filters` can limit to one source."""
     querysets = listing.get_querysets(filters, timezone.now())
-    letters = listing.fetch(querysets, None, SAMPLE_SIZE, "stream_id", "generation")
+    letters = keyset.fetch(querysets, None, SAMPLE_SIZE, "stream_id", "generation")
     destinations = Counter(filter(None, (letter.perspective_name or letter.destination for letter in letters)))
     return RecentLetters(
         letters=letters,

@@ -35,7 +35,7 @@ from deadletters.contents.payloads.attributes import (
     VARIABLE,
 )
 from deadletters.contents.payloads.celery_tasks import PROTOCOL_HEADERS
-from deadletters.letters.queries import listing
+from deadletters.letters.queries import keyset, listing
 from deadletters.letters.search_index import get_current_entries
 from deadletters.models import DeadLetter, DeadLetterSubject
 from deadletters.models.subjects import IS_AMONG_FIRST
@@ -335,7 +335,7 @@ def _prefer_arguments(findings: list[CommonAttribute]) -> list[CommonAttribute]:
 def _get_newest(querysets: Sequence[QuerySet[DeadLetter]]) -> list[tuple[UUID, str]]:
     """Return the ID and type of the newest `SCAN_LIMIT` letters in disjoint querysets."""
     columns = ("dead_letter_id", "message_type", "dead_lettered_at")
-    rows = listing.merge_newest((letters.values_list(*columns) for letters in querysets), SCAN_LIMIT)
+    rows = keyset.merge_newest((letters.values_list(*columns) for letters in querysets), SCAN_LIMIT)
     return [(pk, message_type) for pk, message_type, _failed_at in rows]
 
 

@@ -1,7 +1,6 @@
-"""Turn a `LetterFilter` into querysets, counts and pages of letters.
+"""Turn a `LetterFilter` into querysets of letters.
 
-`get_page` serves the letter list, and `select_for_action` selects the letters for a bulk action. A filter consists of
-terms, such as `status:open`. Two kinds of term search the contents of letters:
+A filter consists of terms, such as `status:open`. Two kinds of term search the contents of letters:
 
 - The *text search* is the term `q`. If `q` is a UUID, `filters.exact_id` has its value.
 - The *payload search* is the terms `payload`, `attribute` and `searchable`. They make `filters.reads_payloads` true.
@@ -11,39 +10,37 @@ The table can be very large, so the terms are applied in three ways:
 1. Terms that a database index supports apply to all letters (`apply_indexed_filters`). The letters that they select
    are the *candidates*.
 2. Terms without an index need a *scan*: a page checks them only against the newest candidates (`scan`).
-3. A payload search reads the candidates from newest to oldest, until a deadline (`_search_payloads`).
+3. A payload search reads the candidates from newest to oldest, until a deadline (see `pages`).
 
 Text and payload searches read each letter's masked search entry, which workers build in the background (see
 `letters.search_index`). A letter is *unindexed* until its entry is ready, and *unsearchable* if its payload is hidden
-or too large. A page reports every reason why it may have missed letters as an `Omission`.
+or too large. Each reason why a search may have missed letters is an `Omission`.
 
 A selection of letters is a list of disjoint querysets, usually just one. A filter on a failure group gives one queryset
 for each of the group's error fingerprints. PostgreSQL can then read each in index order, instead of sorting the whole
-group. Pages use keyset pagination: a `Cursor` is the time and ID of a letter.
+group.
 """
 
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
-from datetime import datetime, timedelta
-from typing import Any
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+from datetime import datetime
 from uuid import UUID
 
 from django.core.exceptions import ValidationError
-from django.db import DatabaseError
 from django.db.models import Exists, OuterRef, Q, QuerySet, TextChoices, UUIDField, Value
 from django.db.models.functions import Coalesce, Left
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy, ngettext
+from django.utils.translation import gettext_lazy
 
-from deadletters.base.filters import SOURCES, STATUSES, Cursor, CursorPage, LetterFilter
+from deadletters.base.filters import SOURCES, STATUSES, Cursor, LetterFilter
 from deadletters.base.filters.letters import NO_SUBJECT
-from deadletters.base.timeouts import is_timeout, statement_timeout
 from deadletters.common.failures.reasons import SOURCE_REASONS
 from deadletters.conf import conf
 from deadletters.letters import search_index
 from deadletters.letters.queries import payload_search, text_search
-from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow, load_error_lines, with_subjects
+from deadletters.letters.queries.keyset import ORDER, SORT_KEY, find_cursor, newer_than, older_than
+from deadletters.letters.queries.rows import LIST_FIELDS, load_error_lines
 from deadletters.models import (
     DeadLetter,
     DeadLetterSubject,
@@ -63,8 +60,6 @@ from queues.read_cache import read_once
 
 SEQUENTIAL_SCAN_LIMIT = 1_000
 """The number of letters of sequential perspectives that a stream filter checks. See `_match_streams`."""
-SORT_KEY = ("dead_lettered_at", "dead_letter_id")
-ORDER = ("-dead_lettered_at", "-dead_letter_id")
 COUNT_CAP = 10_000
 """Counting stops above this number, and pages then show "10,000+"."""
 SEARCH_COUNT_CAP = 1_000
@@ -78,21 +73,13 @@ ADJACENT_SCAN_LIMIT = 1_000
 """The scan limit, in each direction, for a letter's previous and next links."""
 MAX_FINGERPRINTS = 50
 """Maximum number of fingerprints read for one group."""
-MAX_CLOCK_SKEW = timedelta(minutes=1)
-"""Letters dated further in the future than this are not reported as new."""
 
-FIRST_WINDOW = 200
-"""The number of letters that a payload search reads in its first query. See `_search_payloads`."""
-WINDOW_GROWTH = 10
-"""Each further query of a payload search reads this many times more letters."""
 MAX_UNINDEXED = 1_000
 """The maximum number of unindexed letters that `select_for_action` masks and searches by itself."""
 
-_MAX_UUID = UUID(int=2**128 - 1)  # A cursor with this ID is newer than every letter that has the same time.
-
 
 class Omission(TextChoices):
-    """Why a page may lack letters that match. See `LetterPage.skipped_messages`."""
+    """Why a page may lack letters that match. See `pages.LetterPage.skipped_messages`."""
 
     SCAN = "scan", gettext_lazy("Only the newest %(limit)s letters were checked. Add until: to check older letters.")
     INDEX = "index", gettext_lazy("Some letters are still being indexed and were not searched.")
@@ -101,87 +88,6 @@ class Omission(TextChoices):
         gettext_lazy("Some payloads are hidden or too large, and were not fully searched."),
     )
     DEADLINE = "deadline", gettext_lazy("The search reached its time limit, so older letters were not searched.")
-
-
-@dataclass(frozen=True, kw_only=True)
-class LetterPage(CursorPage[LetterRow]):
-    """A page of the letter list.
-
-    Attributes:
-        newest: The cursor to pass to `count_newer` when polling for new letters.
-        querysets: The matching letters on all pages, for counting.
-        skipped: Why letters may be missing. After `Omission.DEADLINE`, the page can have few or no rows, and `next`
-            continues the search.
-        unindexed: The number of letters that were not searched because they are not indexed yet, up to `COUNT_CAP` + 1.
-        unsearchable: The number of letters whose payload is hidden or too large to search, with the same cap.
-    """
-
-    newest: Cursor | None
-    querysets: Sequence[QuerySet[DeadLetter]] = ()
-    skipped: Sequence[Omission] = ()
-    unindexed: int = 0
-    unsearchable: int = 0
-
-    @property
-    def skipped_messages(self) -> dict[str, str]:
-        """A message for the user about each omission, by the value of the `Omission`."""
-        messages = {reason.value: reason.label % {"limit": f"{self.scan_limit:,}"} for reason in self.skipped}
-        if self.unindexed:
-            messages[Omission.INDEX.value] = ngettext(
-                "%(count)s letter is still being indexed and was not searched.",
-                "%(count)s letters are still being indexed and were not searched.",
-                self.unindexed,
-            ) % {"count": _format_capped(self.unindexed)}
-        if self.unsearchable:
-            messages[Omission.HIDDEN.value] = ngettext(
-                "%(count)s payload is hidden or too large, and was not fully searched.",
-                "%(count)s payloads are hidden or too large, and were not fully searched.",
-                self.unsearchable,
-            ) % {"count": _format_capped(self.unsearchable)}
-        return messages
-
-
-def _format_capped(count: int) -> str:
-    return f"{COUNT_CAP:,}+" if count > COUNT_CAP else f"{count:,}"
-
-
-def get_page(filters: LetterFilter, *, now: datetime) -> LetterPage:
-    """Return one page of matching letters, newest first.
-
-    Args:
-        filters: The filter, including the cursor and page size.
-        now: The reference time for relative dates such as "24h".
-    """
-    candidates = apply_indexed_filters(filters, now)
-    querysets: Sequence[QuerySet[DeadLetter]]
-    stopped_at = None  # Where the next page resumes a payload search that has timed out.
-    if filters.reads_payloads:
-        querysets = [apply_scan_filters(letters, filters) for letters in candidates]
-        found_ids, stopped_at, timed_out = _search_payloads(candidates, filters, filters.size + 1)
-        letters = fetch([DeadLetter.objects.filter(pk__in=found_ids)], None, filters.size + 1)
-        skipped = [Omission.DEADLINE] if timed_out else []
-    else:
-        querysets, truncated = scan(candidates, filters)
-        letters = fetch(querysets, filters.after, filters.size + 1)
-        skipped = [Omission.SCAN] if truncated else []
-    rows = with_subjects(letters[: filters.size])
-    unindexed = count_unindexed(filters, now, COUNT_CAP)
-    unsearchable = count_unsearchable(filters, now, COUNT_CAP)
-    skipped += list_omissions(unindexed, unsearchable)
-
-    # `newest` ignores letters that are dated in the future. Polling from such a cursor would miss all new letters.
-    cursors = (get_cursor(row) for row in rows if row.letter.dead_lettered_at <= now + MAX_CLOCK_SKEW)
-    return LetterPage(
-        rows=rows,
-        next=get_cursor(rows[-1]) if len(letters) > filters.size else stopped_at,
-        newest=next(cursors, Cursor(at=now, id=_MAX_UUID)) if rows else None,
-        truncated=bool(skipped),
-        scan_limit=get_scan_limit(filters),
-        querysets=querysets,
-        skipped=skipped,
-        unindexed=unindexed,
-        unsearchable=unsearchable,
-    )
 
 
 def find_omissions(filters: LetterFilter, now: datetime) -> list[Omission]:
@@ -211,22 +117,6 @@ def list_omissions(unindexed: int, unsearchable: int) -> list[Omission]:
     if unsearchable:
         skipped.append(Omission.HIDDEN)
     return skipped
-
-
-def iter_pages(filters: LetterFilter, limit: int, *, size: int, now: datetime) -> Iterator[LetterPage]:
-    """Yield the first `limit` matching letters, in pages of `size` rows. Stop early if a payload search times out."""
-    while limit > 0:
-        page = get_page(replace(filters, size=min(size, limit)), now=now)
-        yield page
-        if not isinstance(page.next, Cursor) or Omission.DEADLINE in page.skipped:
-            return
-        filters = replace(filters, after=page.next)
-        limit -= len(page.rows)
-
-
-def get_cursor(row: LetterRow) -> Cursor:
-    """Return the cursor that continues the list after this row."""
-    return Cursor(at=row.letter.dead_lettered_at, id=row.letter.pk)
 
 
 def get_querysets(filters: LetterFilter, now: datetime) -> Sequence[QuerySet[DeadLetter]]:
@@ -325,22 +215,6 @@ def get_adjacent_querysets(filters: LetterFilter, cursor: Cursor, *, now: dateti
     return querysets
 
 
-def count(filters: LetterFilter, cap: int, *, now: datetime) -> tuple[int, bool]:
-    """Count the matching letters up to `cap` + 1. The second result is False if a payload search has timed out."""
-    if filters.reads_payloads:
-        found_ids, _stopped_at, timed_out = _search_payloads(apply_indexed_filters(filters, now), filters, cap + 1)
-        return len(found_ids), not timed_out
-    return count_capped(get_querysets(filters, now), cap, is_search=bool(filters.q)), True
-
-
-def count_newer(filters: LetterFilter, cursor: Cursor | None, *, now: datetime) -> int:
-    """Count the matching letters that are newer than the cursor, stopping at COUNT_CAP + 1."""
-    condition = newer_than(cursor) & Q(dead_lettered_at__lte=now + MAX_CLOCK_SKEW)
-    candidates = [letters.filter(condition) for letters in apply_indexed_filters(filters, now)]
-    querysets, _truncated = scan(candidates, filters)
-    return count_capped(querysets)
-
-
 def count_capped(querysets: Sequence[QuerySet[DeadLetter]], cap: int = COUNT_CAP, *, is_search: bool = False) -> int:
     """Count the letters in disjoint querysets with one query, stopping at `cap` + 1."""
     # Ordering makes the planner use an index scan, which stops early. A bitmap scan would find every match first.
@@ -375,20 +249,6 @@ def get_scan_limit(filters: LetterFilter) -> int:
     """Return the number of letters that are checked if the filter requires a scan."""
     indexed = ("type", "reason", "status", "source", "again", "owner", "subject", "stream", "group", "fingerprint")
     return FILTERED_SCAN_LIMIT if any(getattr(filters, name) for name in indexed) else SCAN_LIMIT
-
-
-def older_than(cursor: Cursor | None) -> Q:
-    """Return a condition for the letters that are older than the cursor, or for all letters if it is None."""
-    if cursor is None:
-        return Q()
-    return Q(dead_lettered_at__lte=cursor.at) & (Q(dead_lettered_at__lt=cursor.at) | Q(pk__lt=cursor.id))
-
-
-def newer_than(cursor: Cursor | None) -> Q:
-    """Return a condition for the letters that are newer than the cursor, or for all letters if it is None."""
-    if cursor is None:
-        return Q()
-    return Q(dead_lettered_at__gte=cursor.at) & (Q(dead_lettered_at__gt=cursor.at) | Q(pk__gt=cursor.id))
 
 
 def _match_streams(stream_ids: Sequence[UUID]) -> Q:
@@ -569,73 +429,6 @@ def get_search_seconds() -> float:
     return conf().page_timeout_seconds / 2
 
 
-def _search_payloads(
-    candidates: Sequence[QuerySet[DeadLetter]], filters: LetterFilter, limit: int
-) -> tuple[list[UUID], Cursor | None, bool]:
-    """Find up to `limit` matching letters after the filter's cursor, newest first, until a deadline.
-
-    The `candidates` are read in batches (windows) of growing size. The search can therefore stop as soon as it has
-    enough matches, and knows where to resume after a timeout.
-
-    Returns:
-        A tuple (letter IDs, cursor from which to resume, whether the search timed out). After a timeout, the cursor is
-        the end of the last finished window. It is None if there was no timeout, or if no window was finished.
-    """
-    deadline = time.monotonic() + get_search_seconds()
-    found_ids: list[UUID] = []
-    start = filters.after
-    size = FIRST_WINDOW
-    while time.monotonic() < deadline:
-        remaining = [letters.filter(older_than(start)) for letters in candidates]
-        try:
-            with statement_timeout(deadline - time.monotonic()):
-                end = find_cursor(remaining, offset=size - 1)
-            window = [letters.filter(up_to(end)) for letters in remaining]
-            # `merge_newest` adds a LIMIT. The planner would then expect an early match, and look up the payloads one by
-            # one. `is_among` prevents that, by moving the search into a subquery that is planned separately.
-            matches = [
-                DeadLetter.objects.filter(text_search.is_among(apply_scan_filters(letters, filters).values("pk")))
-                for letters in window
-            ]
-            with statement_timeout(deadline - time.monotonic()):
-                keys = merge_newest((letters.values_list(*SORT_KEY) for letters in matches), limit - len(found_ids))
-            found_ids += [pk for _at, pk in keys]
-        except DatabaseError as error:
-            if not is_timeout(error):
-                raise
-            break
-        if end is None or len(found_ids) == limit:  # `end` is None if this window had all the remaining letters.
-            return found_ids, None, False
-        start = end
-        size *= WINDOW_GROWTH
-    resume_at = None if start == filters.after else start
-    return found_ids, resume_at, True
-
-
-def up_to(cursor: Cursor | None) -> Q:
-    """Return a condition for the letter at the cursor and all newer letters, or for all letters if it is None."""
-    if cursor is None:
-        return Q()
-    return Q(dead_lettered_at__gte=cursor.at) & (Q(dead_lettered_at__gt=cursor.at) | Q(pk__gte=cursor.id))
-
-
-def merge_newest(querysets: Iterable[QuerySet[Any, Any]], limit: int, offset: int = 0) -> list[Any]:
-    """Merge several querysets in one query, and return the newest `limit` rows.
-
-    The `offset` newest rows of each queryset are skipped first. The querysets must select the columns of `SORT_KEY`.
-    """
-    first, *others = (letters.order_by(*ORDER)[offset : offset + limit] for letters in querysets)
-    if not others:
-        return list(first)
-    return list(first.union(*others, all=True).order_by(*ORDER)[:limit])
-
-
-def find_cursor(querysets: Iterable[QuerySet[Any, Any]], offset: int) -> Cursor | None:
-    """Skip the `offset` newest letters of each queryset. Return the cursor of the newest remaining letter, or None."""
-    rows = merge_newest((letters.values_list(*SORT_KEY, named=True) for letters in querysets), 1, offset=offset)
-    return Cursor(at=rows[0].dead_lettered_at, id=rows[0].dead_letter_id) if rows else None
-
-
 def _get_scan_condition(filters: LetterFilter) -> Q:
     """Return the condition for a filter's simple terms that have no database index. It is empty if there are none."""
     if filters.names_secret:  # `apply_indexed_filters` already matches nothing.
@@ -687,10 +480,3 @@ def scan(
                 truncated = True
         querysets.append(matches)
     return querysets, truncated
-
-
-def fetch(
-    querysets: Sequence[QuerySet[DeadLetter]], after: Cursor | None, limit: int, *fields: str
-) -> Sequence[DeadLetter]:
-    """Return the newest `limit` letters that are older than `after`, with only `LIST_FIELDS` and `fields` loaded."""
-    return merge_newest((letters.filter(older_than(after)).only(*LIST_FIELDS, *fields) for letters in querysets), limit)

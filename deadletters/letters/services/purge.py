@@ -20,7 +20,7 @@ from deadletters.base.exceptions import StaleChange, field_error
 from deadletters.base.filters import Cursor, LetterFilter
 from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.letters.actions import ACTIONS
-from deadletters.letters.queries import listing
+from deadletters.letters.queries import keyset, listing
 from deadletters.letters.services.changes import require_reason
 from deadletters.models import UNRESOLVED, DeadLetter, RecoveryStatus
 from deadletters.subjects.holds import purge_unless_held
@@ -191,9 +191,9 @@ def purge_selection(
     is_allowed = get_allowed_sources(user, ACTIONS["purge"].permission).as_filter()
     for queryset in querysets:
         letters = queryset.filter(is_allowed)
-        sort_keys = letters.order_by(*listing.ORDER).values_list("dead_lettered_at", "pk", named=True)
+        sort_keys = letters.order_by(*keyset.ORDER).values_list("dead_lettered_at", "pk", named=True)
         cursor = None
-        while batch := list(sort_keys.filter(listing.older_than(cursor))[:MAX_PURGED]):
+        while batch := list(sort_keys.filter(keyset.older_than(cursor))[:MAX_PURGED]):
             cursor = Cursor(at=batch[-1].dead_lettered_at, id=batch[-1].pk)
             with transaction.atomic():
                 # Apply the filter again under lock: a letter may have been resolved or reopened since it was read.

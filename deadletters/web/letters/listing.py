@@ -24,7 +24,7 @@ from deadletters.base.filters import SIZES, LetterFilter
 from deadletters.base.filters.pagination import Cursor
 from deadletters.base.filters.search import MAX_SEARCH, OFFERED_KEYS, SEARCH_FIELDS, format_search, parse_search
 from deadletters.groups.queries.filter_objects import get_filter_objects
-from deadletters.letters.queries import counts, listing
+from deadletters.letters.queries import counts, listing, pages
 from deadletters.letters.queries.autocomplete import expand_build
 from deadletters.letters.queries.rows import get_newest_rows
 from deadletters.letters.queries.sources import check_source
@@ -101,7 +101,7 @@ def poll(request: HttpRequest) -> HttpResponse:
         "filters": filters,
         "now": now,
         # Only the first page reports new letters. Later pages have the pagination cursor `after`.
-        "count": 0 if filters.after else listing.count_newer(filters, cursor, now=now),
+        "count": 0 if filters.after else pages.count_newer(filters, cursor, now=now),
         "is_outdated": seen_digest != _get_page_digest(letters, counts.read_counters(filters)),
         "rows": get_newest_rows(changed_ids, len(changed_ids)) if changed_ids else (),
         "can_act": bool(changed_ids) and can_act(request.user),
@@ -172,7 +172,7 @@ def _render_list(
         return render(request, "deadletters/letters/list.html", context, status=400)
 
     now = timezone.now()
-    page = listing.get_page(filters, now=now)
+    page = pages.get_page(filters, now=now)
 
     def count_letters() -> counts.LetterCount:
         # If the query for the page ran out of time, do not repeat it to count. Report "more than the rows shown".

@@ -29,7 +29,7 @@ from deadletters.groups.queries.lookup import get_by_fingerprint
 from deadletters.groups.queries.unfinished import is_letter_overdue
 from deadletters.letters.queries.attempts import Attempts, count_failed_attempts
 from deadletters.letters.queries.detail import get_stream_names
-from deadletters.letters.queries.listing import get_cursor
+from deadletters.letters.queries.keyset import get_cursor
 from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow, load_error_lines, with_subjects
 from deadletters.letters.queries.text_search import EqualsAny, is_among
 from deadletters.letters.queries.timeline import Event

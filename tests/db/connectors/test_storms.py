@@ -17,7 +17,7 @@ from deadletters.contrib.alerts.incidents import check
 from deadletters.contrib.alerts.models import Incident
 from deadletters.groups import refingerprint, rollup
 from deadletters.letters import descriptions, search_index
-from deadletters.letters.queries import listing
+from deadletters.letters.queries import listing, pages
 from deadletters.models import DeadLetter, FailureGroup
 from queues.db import fetch_value
 from queues.maintenance import job_runner
@@ -262,6 +262,6 @@ def test_search_says_how_many_of_the_selected_letters_it_lacks(memory, monkeypat
     store_messages(memory, [build_failure(number) for number in range(3)])
     store_messages(MemoryConnector("quiet"), [build_failure(3)])
 
-    page = listing.get_page(LetterFilter(q="order", source="memory"), now=timezone.now())
+    page = pages.get_page(LetterFilter(q="order", source="memory"), now=timezone.now())
 
     assert page.skipped_messages["index"].split()[0] == count

@@ -7,7 +7,7 @@ import pytest
 from django.utils import timezone
 
 from deadletters.base.filters import LetterFilter
-from deadletters.letters.queries import listing, timeline
+from deadletters.letters.queries import pages, timeline
 from deadletters.letters.queries.detail import get_letter
 from deadletters.lifecycle.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, DeadLetterPayload, RecoveryStatus
@@ -173,7 +173,7 @@ def test_both_ids_find_the_letter(received, lead):
     letter.refresh_from_db()
 
     for message_id in (original, letter.source_id):
-        rows = listing.get_page(LetterFilter(q=str(message_id)), now=timezone.now()).rows
+        rows = pages.get_page(LetterFilter(q=str(message_id)), now=timezone.now()).rows
         assert [row.letter.pk for row in rows] == [letter.pk]
 
 

@@ -6,7 +6,7 @@ import pytest
 from django.db import connection, transaction
 
 from deadletters.base.filters import LetterFilter
-from deadletters.letters.queries import listing
+from deadletters.letters.queries import keyset, listing
 from deadletters.letters.queries.rows import LIST_FIELDS
 from deadletters.lifecycle.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, FailureGroup, GroupFingerprint
@@ -212,7 +212,7 @@ def test_list_page_uses_an_index_for_each_filter(many_letters):
     }
     for index, letter_filter in filters.items():
         (matching,) = listing.get_querysets(letter_filter, NOON)
-        page = matching.order_by(*listing.ORDER).only(*LIST_FIELDS)[:51].explain()
+        page = matching.order_by(*keyset.ORDER).only(*LIST_FIELDS)[:51].explain()
         assert index in page
         assert "Seq Scan" not in page
         assert "Sort" not in page

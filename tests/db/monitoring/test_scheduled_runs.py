@@ -21,7 +21,7 @@ from deadletters.connectors.celery.heartbeats import save_heartbeat
 from deadletters.connectors.importing.importer import store_records
 from deadletters.erasure.services import erase_subject
 from deadletters.letters import services
-from deadletters.letters.queries.listing import get_page
+from deadletters.letters.queries.pages import get_page
 from deadletters.lifecycle import schedules
 from deadletters.lifecycle.schedules import build_headers, create_run, record
 from deadletters.models import DeadLetter, Schedule, SourceWorker

@@ -1,6 +1,7 @@
 """The most frequent queries use their indexes."""
 
 from datetime import timedelta
+from uuid import UUID
 
 import pytest
 from django.db import connection
@@ -10,7 +11,7 @@ from django.utils import timezone
 from deadletters.base.filters import Cursor, LetterFilter, SubjectFilter
 from deadletters.groups import rollup
 from deadletters.groups.queries import recent
-from deadletters.letters.queries import listing
+from deadletters.letters.queries import keyset, listing
 from deadletters.letters.queries.rows import LIST_FIELDS
 from deadletters.models import DeadLetter, FailureGroup
 from deadletters.subjects import listing as subjects
@@ -47,7 +48,7 @@ def letters():
 
 def explain_page(filters):
     (matching,) = listing.get_querysets(filters, timezone.now())
-    ordered = matching.filter(listing.older_than(filters.after)).order_by(*listing.ORDER)
+    ordered = matching.filter(keyset.older_than(filters.after)).order_by(*keyset.ORDER)
     return ordered.only(*LIST_FIELDS)[:51].explain()
 
 
@@ -55,7 +56,7 @@ def explain_page(filters):
     ("filters", "index"),
     [
         (LetterFilter(), "wh_dead_letters_newest"),
-        (LetterFilter(after=Cursor(at=NOON - timedelta(hours=1), id=listing.UUID(int=5))), "wh_dead_letters_newest"),
+        (LetterFilter(after=Cursor(at=NOON - timedelta(hours=1), id=UUID(int=5))), "wh_dead_letters_newest"),
         (LetterFilter(status="open"), "wh_dead_letters_by_status"),
         (LetterFilter(reason="validation_error"), "wh_dead_letters_by_reason"),
         (LetterFilter(source="billing"), "wh_dead_letters_by_source"),

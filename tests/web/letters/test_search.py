@@ -18,7 +18,7 @@ from deadletters.common.json_view import WORKER_LIMITS, build_view
 from deadletters.contents.payloads import letters as masked
 from deadletters.groups import refingerprint, rollup
 from deadletters.letters import search_index
-from deadletters.letters.queries import listing, text_search
+from deadletters.letters.queries import keyset, listing, pages, text_search
 from deadletters.models import DeadLetter, FailureGroup, IndexVersion, LetterSearchEntry
 from deadletters.subjects.queries import get_subject_key
 from queues.maintenance import periodic
@@ -412,23 +412,23 @@ def test_payload_search_reads_no_original(page):
 
 
 def test_payload_search_pages_through_every_window(page, monkeypatch):
-    monkeypatch.setattr(listing, "FIRST_WINDOW", 1)
-    monkeypatch.setattr(listing, "WINDOW_GROWTH", 2)
+    monkeypatch.setattr(pages, "FIRST_WINDOW", 1)
+    monkeypatch.setattr(pages, "WINDOW_GROWTH", 2)
     letters = [create_letter(payload=PAYLOAD if number % 3 else "{}", dead_lettered_at=NOON) for number in range(12)]
     search_index.update_index()
 
-    pages = list(listing.iter_pages(LetterFilter(payload="quoted"), 100, size=3, now=NOON))
+    results = list(pages.iter_pages(LetterFilter(payload="quoted"), 100, size=3, now=NOON))
 
     expected = sorted((letter.pk for number, letter in enumerate(letters) if number % 3), reverse=True)
-    assert [row.letter.pk for result in pages for row in result.rows] == expected
-    assert not any(result.skipped for result in pages)
+    assert [row.letter.pk for result in results for row in result.rows] == expected
+    assert not any(result.skipped for result in results)
 
 
 def test_payload_search_stops_at_its_deadline_and_can_be_continued(page, monkeypatch, capsys):
     oldest, newest = (create_letter(payload=PAYLOAD, dead_lettered_at=NOON + timedelta(hours=n)) for n in range(2))
     search_index.update_index()
-    monkeypatch.setattr(listing, "FIRST_WINDOW", 1)
-    get_keys = listing.merge_newest
+    monkeypatch.setattr(pages, "FIRST_WINDOW", 1)
+    get_keys = keyset.merge_newest
 
     def time_out_in_second_window(querysets, limit, offset=0):
         if offset:
@@ -436,7 +436,7 @@ def test_payload_search_stops_at_its_deadline_and_can_be_continued(page, monkeyp
                 cursor.execute("SET LOCAL statement_timeout = 1; SELECT pg_sleep(5)")
         return get_keys(querysets, limit, offset)
 
-    monkeypatch.setattr(listing, "merge_newest", time_out_in_second_window)
+    monkeypatch.setattr(keyset, "merge_newest", time_out_in_second_window)
 
     response = page.get("/letters/", {"payload": "quoted"})
     assert (get_row_ids(response), get_limits(response)) == ([newest.pk], {"deadline"})
@@ -460,7 +460,7 @@ def test_action_refuses_to_skip_a_hidden_payload_silently(terms, is_indexed):
     ]
     if is_indexed:
         search_index.update_index()
-        assert listing.get_page(LetterFilter(**terms), now=NOON).skipped == ["hidden"]
+        assert pages.get_page(LetterFilter(**terms), now=NOON).skipped == ["hidden"]
 
     with pytest.raises(ValidationError, match="searchable:yes"):
         select_ids(**terms)
