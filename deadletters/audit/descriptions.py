@@ -33,15 +33,10 @@ _CANCELLATION_KEYS = ("withdrawn", "too_late", "has_more")
 `withdrawn` counts the recoveries that were cancelled in time, and `too_late` those that may still run. `has_more` is
 true if further recoveries remained.
 """
-_ACTIONS_WITH_COUNTS = (
-    "run_start",
-    "run_end_wait",
-    "run_stop",
-    "download_payload",
-    "retire_subscription",
-)
+_ACTIONS_WITH_COUNTS = ("run_start", "run_end_wait", "run_stop", "download_payload", "retire_subscription")
 """The actions whose summary ends with the recorded counts, such as "3 letters"."""
 _CLOSED = (RecoveryStatus.PERMANENTLY_FAILED, RecoveryStatus.RECOVERED, RecoveryStatus.REDELIVERED)
+_CLOSED_GROUP_STATES = (GroupState.FIXED, GroupState.RESOLVED)
 _TRIAGE_FORMATS = {
     "owner": (gettext_lazy("Assigned %(target)s to %(owner)s"), gettext_lazy("Unassigned %(target)s")),
     "muted_until": (gettext_lazy("Muted %(target)s until %(muted_until)s"), gettext_lazy("Unmuted %(target)s")),
@@ -155,10 +150,7 @@ def _describe_triage(action: OperatorAction, target: str) -> str:
 
 def _get_decision_format(before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
     """Return the format string for a triage entry's change of status, such as a hold. Return "" if it has none."""
-    was_closed = before.get("recovery_status") in _CLOSED or before.get("state") in (
-        GroupState.FIXED,
-        GroupState.RESOLVED,
-    )
+    was_closed = before.get("recovery_status") in _CLOSED or before.get("state") in _CLOSED_GROUP_STATES
     match after:
         case {"state": GroupState.FIXED, "fixed_in_generation": _build}:
             return _("Resolved %(target)s in build %(fixed_in_generation)s")

@@ -17,8 +17,7 @@ Text and payload searches read each letter's masked search entry, which workers 
 or too large. Each reason why a search may have missed letters is an `Omission`.
 
 A selection of letters is a list of disjoint querysets, usually just one. A filter on a failure group gives one queryset
-for each of the group's error fingerprints. PostgreSQL can then read each in index order, instead of sorting the whole
-group.
+for each of its error fingerprints. PostgreSQL can then read each in index order, instead of sorting the whole group.
 """
 
 import time
@@ -83,10 +82,7 @@ class Omission(TextChoices):
 
     SCAN = "scan", gettext_lazy("Only the newest %(limit)s letters were checked. Add until: to check older letters.")
     INDEX = "index", gettext_lazy("Some letters are still being indexed and were not searched.")
-    HIDDEN = (
-        "hidden",
-        gettext_lazy("Some payloads are hidden or too large, and were not fully searched."),
-    )
+    HIDDEN = "hidden", gettext_lazy("Some payloads are hidden or too large, and were not fully searched.")
     DEADLINE = "deadline", gettext_lazy("The search reached its time limit, so older letters were not searched.")
 
 
@@ -196,7 +192,8 @@ def select_for_action(
         return querysets
 
     # Refuse if a hidden or oversized payload might match, unless the user has given a `searchable` term.
-    if filters.reads_payloads and not filters.searchable and _exists(select(replace(filters, searchable="no"))):
+    needs_all_payloads = filters.reads_payloads and not filters.searchable
+    if needs_all_payloads and count_capped(select(replace(filters, searchable="no")), 0, is_search=True):
         message = _("Some payloads are hidden or too large to search. Add the filter searchable:yes to leave them out.")
         raise ValidationError(message, code="not_searchable")
     return select(filters)
@@ -420,10 +417,6 @@ def _get_unindexed(
     return [letters.filter(pk__in=search_index.get_stale(LetterSearchEntry).values("pk")) for letters in querysets]
 
 
-def _exists(querysets: Sequence[QuerySet[DeadLetter]]) -> bool:
-    return bool(querysets) and count_capped(querysets, 0, is_search=True) > 0
-
-
 def get_search_seconds() -> float:
     """Return the time limit of a search. It leaves half of a page's timeout for the page's other work."""
     return conf().page_timeout_seconds / 2
@@ -472,11 +465,9 @@ def scan(
     truncated = False
     for letters in candidates:
         matches = apply_scan_filters(letters, filters)
-        if requires_scan(filters):
+        if requires_scan(filters) and (first_skipped := find_cursor([letters], offset=limit)):
             # A range condition, unlike a LIMIT subquery, lets the index scan stop as soon as the page is full.
-            first_skipped = letters.order_by(*ORDER).values_list("dead_lettered_at", "pk", named=True)[limit:].first()
-            if first_skipped:
-                matches = matches.filter(newer_than(Cursor(at=first_skipped.dead_lettered_at, id=first_skipped.pk)))
-                truncated = True
+            matches = matches.filter(newer_than(first_skipped))
+            truncated = True
         querysets.append(matches)
     return querysets, truncated

@@ -164,10 +164,9 @@ def _search_payloads(
                 DeadLetter.objects.filter(text_search.is_among(apply_scan_filters(letters, filters).values("pk")))
                 for letters in window
             ]
+            sort_keys = (letters.values_list(*keyset.SORT_KEY) for letters in matches)
             with statement_timeout(deadline - time.monotonic()):
-                keys = keyset.merge_newest(
-                    (letters.values_list(*keyset.SORT_KEY) for letters in matches), limit - len(found_ids)
-                )
+                keys = keyset.merge_newest(sort_keys, limit - len(found_ids))
             found_ids += [pk for _at, pk in keys]
         except DatabaseError as error:
             if not is_timeout(error):
