@@ -11,7 +11,7 @@ An *incident* here is a series of failures with one cause.
 
 import json
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from random import Random
@@ -29,6 +29,9 @@ from deadletters.client.messaging.brokers import describe_broker
 from deadletters.client.messaging.messages import ARGUMENT_HEADERS, ORIGINAL_PROPERTY
 from deadletters.client.storage.deliveries import WORKER_DIED
 from deadletters.common.calls import describe_parameters
+from deadletters.common.diagnostics.stored import Diagnostics
+from deadletters.common.diagnostics.values import Value
+from deadletters.common.diagnostics.variables import read_variables
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.failures.warnings import WORKER_DIED_WARNING
@@ -343,8 +346,22 @@ def _capture_failure(task: Task, *args: Any, **kwargs: Any) -> Failure:
         task.run(*args, **kwargs)
     except Exception as exc:
         traceback = exc.__traceback__.tb_next if exc.__traceback__ else None  # Skip this function's frame.
-        return attribution(exc.with_traceback(traceback))
+        return _describe_error(exc.with_traceback(traceback))
     raise ValueError(f"{task.name} does not fail for {args}.")
+
+
+def _describe_error(error: Exception) -> Failure:
+    """Return a failure with its variables. Like the stored payloads, they leave out the order's scenario."""
+    frames = [frame._replace(variables=_drop_scenario(frame.variables)) for frame in read_variables(error).frames]
+    return replace(attribution(error), diagnostics=Diagnostics(frames=frames))
+
+
+def _drop_scenario(values: Mapping[str, Value]) -> dict[str, Value]:
+    return {
+        name: _drop_scenario(value) if isinstance(value, dict) else value
+        for name, value in values.items()
+        if name != "scenario"
+    }
 
 
 def _add_task_counts(now: datetime) -> None:
@@ -433,7 +450,7 @@ def _dead_letter(
         raise ValueError(f"The scenario {incident.scenario!r} does not fail in {incident.message_type}.")
 
     # Describe and classify the error. A terminal error fails after one attempt, and any other uses all its attempts.
-    failure = attribution(error)
+    failure = _describe_error(error)
     handling = classify_error(error, classifiers())
     is_terminal = handling.action is ErrorAction.TERMINAL
     cause = Cause.TERMINAL if is_terminal else Cause.ATTEMPTS_EXHAUSTED
@@ -466,6 +483,7 @@ def _dead_letter(
         "failure_reason": reason,
         "error_text": failure.text,
         "failure_detail": failure.structure(),
+        "diagnostics": failure.diagnostics.as_json(),
         "cause": cause,
         "attempts": attempts,
         "fingerprint": fingerprint.value,

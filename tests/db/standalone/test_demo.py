@@ -8,11 +8,13 @@ import pytest
 from django.db import connection
 from django.utils import timezone
 
+from deadletters.base.filters import LetterFilter
 from deadletters.client.messaging.routes import list_routes
 from deadletters.connectors.base import Batch
 from deadletters.connectors.importing.importer import store_records
 from deadletters.connectors.registry import get_connectors
-from deadletters.models import DeadLetter, RecoveryStatus
+from deadletters.letters.queries.common_attributes import get_report
+from deadletters.models import DeadLetter, FailureGroup, RecoveryStatus
 from deadletters.standalone import commands
 from deadletters.standalone.demo import history, outages
 from deadletters.standalone.demo.management.commands.demo_shop import DEFAULT_RATE, MESSAGES_PER_ORDER
@@ -126,6 +128,17 @@ def test_deploy_is_still_the_first_of_a_few_groups_after_an_hour(set_time, setti
     errors = [row.group.title for row in backlog.needing_attention]
     assert len(errors) <= 15, errors
     assert "RateExpired" in errors[0], errors
+
+
+@pytest.mark.slow
+def test_history_points_at_the_variable_that_caused_the_deploys_failures() -> None:
+    history.create_history()
+
+    group = FailureGroup.objects.get(title__contains="RateExpired")
+    report = get_report(LetterFilter.parse({"group": str(group.pk)}), now=timezone.now())
+
+    assert [row.field.rpartition(".")[2] for row in report.statement] == ["valid_until"]
+    assert not DeadLetter.objects.filter(diagnostics__icontains="expired tax rate").exists()
 
 
 def report_booking(order: dict[str, Any]) -> None:
