@@ -45,7 +45,8 @@ from deadletters.exports.shapes import (
     Time,
 )
 from deadletters.letters.calls import describe_task
-from deadletters.letters.queries import detail, listing, pages
+from deadletters.letters.queries import detail, pages
+from deadletters.letters.queries.omissions import Omission
 from deadletters.letters.services.changes import require_reason
 from deadletters.lifecycle.rules import HELD, WarningClass
 from deadletters.models import DeadLetter, Decision, HoldReason
@@ -224,7 +225,7 @@ def export_letters(
     # Some omissions apply to every page. If counting has timed out, the search for any page may do so too.
     omissions = pages.get_page(replace(filters, size=1), now=now).skipped_messages
     if not is_counted:
-        omissions[listing.Omission.DEADLINE.value] = str(listing.Omission.DEADLINE.label)
+        omissions[Omission.DEADLINE.value] = str(Omission.DEADLINE.label)
     caveats = check_complete(
         total=total, limit=MAX_LETTERS, caveats=omissions.values(), allow_incomplete=allow_incomplete
     )

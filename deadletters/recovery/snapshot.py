@@ -21,7 +21,7 @@ from deadletters.base.filters.selection import BuildRetry, Letters, Matching, Sc
 from deadletters.base.timeouts import is_timeout, statement_timeout
 from deadletters.connectors import destinations
 from deadletters.contents.payloads.secrets import load_letter_secrets
-from deadletters.letters.queries import listing
+from deadletters.letters.queries.omissions import select_for_action
 from deadletters.models import DeadLetter, Decision, ItemState, RecoveryRun, RecoveryStatus, RunKind, RunState
 from deadletters.models.recovery import TRIED_POSITION
 from deadletters.models.run_reasons import ItemReason, StopReason
@@ -324,6 +324,6 @@ def get_querysets(scope: Scope) -> Sequence[QuerySet[DeadLetter]]:
         case Letters(ids=ids):
             return [DeadLetter.objects.filter(pk__in=ids)]
         case Matching(filters=filters):
-            return listing.select_for_action(filters, now=timezone.now())
+            return select_for_action(filters, now=timezone.now())
         case BuildRetry(group_id=group_id, build=build, source=source):
             return [build_retry_letters(group_id, build, source)]

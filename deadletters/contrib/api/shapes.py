@@ -20,7 +20,7 @@ from deadletters.exports.released import RELEASED
 from deadletters.exports.shapes import Boolean, Choice, Field, Id, Integer, List, Masked, Nested, Shape, Text, Time
 from deadletters.letters.forms import LetterTriageForm
 from deadletters.letters.queries.detail import get_call_choices
-from deadletters.letters.queries.listing import Omission
+from deadletters.letters.queries.omissions import Omission
 
 # The shape field for each class of form field. The first match wins, and `object` is the fallback.
 _FIELD_CLASSES = {forms.DateTimeField: Time, forms.IntegerField: Integer, forms.BooleanField: Boolean, object: Masked}

@@ -13,7 +13,8 @@ from django.utils.translation import ngettext
 from deadletters.base.filters import Cursor, CursorPage, LetterFilter
 from deadletters.base.timeouts import is_timeout, statement_timeout
 from deadletters.letters.queries import keyset, listing, text_search
-from deadletters.letters.queries.listing import Omission, apply_indexed_filters, apply_scan_filters
+from deadletters.letters.queries.listing import apply_indexed_filters, apply_scan_filters
+from deadletters.letters.queries.omissions import Omission, count_unindexed, count_unsearchable, list_omissions
 from deadletters.letters.queries.rows import LetterRow, with_subjects
 from deadletters.models import DeadLetter
 
@@ -90,9 +91,9 @@ def get_page(filters: LetterFilter, *, now: datetime) -> LetterPage:
         letters = keyset.fetch(querysets, filters.after, filters.size + 1)
         skipped = [Omission.SCAN] if truncated else []
     rows = with_subjects(letters[: filters.size])
-    unindexed = listing.count_unindexed(filters, now, listing.COUNT_CAP)
-    unsearchable = listing.count_unsearchable(filters, now, listing.COUNT_CAP)
-    skipped += listing.list_omissions(unindexed, unsearchable)
+    unindexed = count_unindexed(filters, now, listing.COUNT_CAP)
+    unsearchable = count_unsearchable(filters, now, listing.COUNT_CAP)
+    skipped += list_omissions(unindexed, unsearchable)
 
     # `newest` ignores letters that are dated in the future. Polling from such a cursor would miss all new letters.
     cursors = (keyset.get_cursor(row) for row in rows if row.letter.dead_lettered_at <= now + MAX_CLOCK_SKEW)

@@ -1,7 +1,7 @@
 """Load the data for the rows of a letter list: each letter's main columns, masked error line and first subject."""
 
 import time
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from uuid import UUID
 
@@ -50,6 +50,16 @@ class LetterRow:
     letter: DeadLetter
     subject: DeadLetterSubject | None
     more_subjects: int
+
+
+def get_summaries(dead_letter_ids: Iterable[UUID]) -> Mapping[UUID, DeadLetter]:
+    """Return letters by ID, with only `LIST_FIELDS` and `stream_id` loaded, and a masked `error_line`.
+
+    Purged letters are omitted.
+    """
+    letters = DeadLetter.objects.only(*LIST_FIELDS, "stream_id").in_bulk(list(dead_letter_ids))
+    load_error_lines(letters.values())
+    return letters
 
 
 def load_error_lines(letters: Collection[DeadLetter]) -> None:

@@ -29,7 +29,7 @@ from deadletters.common.text import make_storable
 from deadletters.connectors.remote.services import revoke_tokens
 from deadletters.letters.actions import BULK_ACTIONS, TRIAGE_COLUMNS, Action
 from deadletters.letters.forms import LetterTriageForm
-from deadletters.letters.queries import listing
+from deadletters.letters.queries.omissions import select_for_action
 from deadletters.letters.search_index import get_note_index
 from deadletters.letters.services.changes import ChangeSet
 from deadletters.letters.services.inspection import NoteHold, hold_for_note, record_note_hold
@@ -122,9 +122,9 @@ def resolve_selection(scope: Letters | Matching, *, now: datetime, with_recoveri
 
 def select_letters(scope: Matching, *, now: datetime, with_recovering: bool) -> list[QuerySet[DeadLetter]]:
     """Return the letters that match a filter as disjoint querysets, without a limit. See `resolve_selection`."""
-    querysets = list(listing.select_for_action(scope.filters, now=now))
+    querysets = list(select_for_action(scope.filters, now=now))
     if with_recovering:
-        querysets += listing.select_for_action(replace(scope.filters, status="recovering"), now=now)
+        querysets += select_for_action(replace(scope.filters, status="recovering"), now=now)
     return querysets
 
 

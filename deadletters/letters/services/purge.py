@@ -20,7 +20,8 @@ from deadletters.base.exceptions import StaleChange, field_error
 from deadletters.base.filters import Cursor, LetterFilter
 from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.letters.actions import ACTIONS
-from deadletters.letters.queries import keyset, listing
+from deadletters.letters.queries import keyset
+from deadletters.letters.queries.omissions import select_for_action
 from deadletters.letters.services.changes import require_reason
 from deadletters.models import UNRESOLVED, DeadLetter, RecoveryStatus
 from deadletters.subjects.holds import purge_unless_held
@@ -156,7 +157,7 @@ def select_for_purge(filters: LetterFilter) -> PurgeSelection:
     call are never included.
 
     Raises:
-        ValidationError: The filter's search is incomplete. See `listing.select_for_action`.
+        ValidationError: The filter's search is incomplete. See `omissions.select_for_action`.
     """
     now = database_now()
     filters = filters.frozen_at(now)
@@ -169,7 +170,7 @@ def select_for_purge(filters: LetterFilter) -> PurgeSelection:
     )
     matching = [
         letters.alias(age_from=Greatest("dead_lettered_at", resolved_at)).filter(age_from__lt=until)
-        for letters in listing.select_for_action(filters, now=now, include_recovered=True)
+        for letters in select_for_action(filters, now=now, include_recovered=True)
     ]
     kept_statuses = () if filters.status else UNRESOLVED
     return PurgeSelection(

@@ -13,7 +13,7 @@ from django.db.models import Q
 
 from deadletters.base.filters import CursorPage, StreamCursor, StreamFilter
 from deadletters.letters.queries.detail import get_stream_names
-from deadletters.letters.queries.listing import get_summaries
+from deadletters.letters.queries.rows import get_summaries
 from deadletters.models import DeadLetter
 from queues.core.sources import Queue
 from queues.db import fetch_all

@@ -10,7 +10,7 @@ from django.utils import timezone
 from deadletters.base.filters import LetterFilter
 from deadletters.common.json_text import RawJSON
 from deadletters.exports import letters
-from deadletters.letters.queries import listing
+from deadletters.letters.queries.omissions import Omission
 from deadletters.management.subcommands.base import SUCCESS, Context, add_subcommand
 from deadletters.management.subcommands.options import (
     add_filter_options,
@@ -35,7 +35,7 @@ def handle_list(context: Context) -> int:
     now = timezone.now()
     limit = get_limit(context.options)
     filters = get_filter(context.options, LetterFilter, after=context.options.after)
-    # For each reason why the search has left letters out (a `listing.Omission`), the message that tells the user.
+    # For each reason why the search has left letters out (a `omissions.Omission`), the message that tells the user.
     skipped: dict[str, str] = {}
     cursor = None
     for page, rows in letters.list_letters(filters=filters, user=context.user, limit=limit, now=now):
@@ -55,7 +55,7 @@ def handle_list(context: Context) -> int:
         context.write_message(message)
     if cursor:
         # If the search stopped at its time limit, it is unknown whether any older letters match.
-        verb = "may match" if listing.Omission.DEADLINE in skipped else "match"
+        verb = "may match" if Omission.DEADLINE in skipped else "match"
         context.write_message(f"More letters {verb}. Continue with --after={cursor}")
     return SUCCESS
 

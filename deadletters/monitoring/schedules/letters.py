@@ -5,7 +5,7 @@ from collections.abc import Collection
 from typing import NamedTuple
 from uuid import UUID
 
-from deadletters.letters.queries.listing import get_summaries
+from deadletters.letters.queries.rows import get_summaries
 from deadletters.models import RecoveryStatus, Schedule
 from deadletters.models.letters import SCHEDULED_RUNS_SQL
 from queues.db import fetch_all

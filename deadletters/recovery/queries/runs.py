@@ -23,6 +23,7 @@ from deadletters.contents.errors.error_lines import mask_error_line
 from deadletters.contents.payloads.page_errors import hide_in_letter_errors
 from deadletters.groups.queries import lookup
 from deadletters.letters.queries import listing
+from deadletters.letters.queries.rows import get_summaries
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
@@ -351,7 +352,7 @@ def count_errors(run_id: UUID) -> Sequence[tuple[str, str, int]]:
     states = {letter_id: state for letter_id, state, _position in sample}
     # A letter that no longer exists keeps the text "Deleted letter".
     line_by_letter: dict[UUID, str | None] = dict.fromkeys(states, translation.gettext("Deleted letter"))
-    line_by_letter |= {pk: letter.error_line for pk, letter in listing.get_summaries(states).items()}
+    line_by_letter |= {pk: letter.error_line for pk, letter in get_summaries(states).items()}
     errors = sorted((states[pk], line) for pk, line in line_by_letter.items() if line is not None)
     return [(state, line, count) for (state, line), count in Counter(errors).most_common(MAX_ERRORS)]
 

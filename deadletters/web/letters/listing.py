@@ -24,8 +24,9 @@ from deadletters.base.filters import SIZES, LetterFilter
 from deadletters.base.filters.pagination import Cursor
 from deadletters.base.filters.search import MAX_SEARCH, OFFERED_KEYS, SEARCH_FIELDS, format_search, parse_search
 from deadletters.groups.queries.filter_objects import get_filter_objects
-from deadletters.letters.queries import counts, listing, pages
+from deadletters.letters.queries import counts, pages
 from deadletters.letters.queries.autocomplete import expand_build
+from deadletters.letters.queries.omissions import Omission
 from deadletters.letters.queries.rows import get_newest_rows
 from deadletters.letters.queries.sources import check_source
 from deadletters.models import DeadLetter, RecoveryStatus
@@ -176,7 +177,7 @@ def _render_list(
 
     def count_letters() -> counts.LetterCount:
         # If the query for the page ran out of time, do not repeat it to count. Report "more than the rows shown".
-        if listing.Omission.DEADLINE in page.skipped and not count_exactly:
+        if Omission.DEADLINE in page.skipped and not count_exactly:
             return replace(counts.count_rows(page.rows), total=len(page.rows) + 1, is_capped=True)
         if page.next is None and filters.after is None:  # All matching letters are on this page.
             return counts.count_rows(page.rows)

@@ -27,6 +27,8 @@ from deadletters.conf import conf
 from deadletters.exports.formats import check_complete, format_time, stream_csv
 from deadletters.exports.queries import PAGE_SIZE
 from deadletters.letters.queries import listing
+from deadletters.letters.queries.omissions import find_omissions
+from deadletters.letters.queries.rows import get_summaries
 from deadletters.models import DeadLetter, DeadLetterSubject, ItemState, LetterSearchEntry, RecoveryItem, RecoveryStatus
 from deadletters.subjects import scan
 from deadletters.subjects.listing import MAX_TYPES, SubjectRow
@@ -181,7 +183,7 @@ def add_latest_letters(rows: Sequence[SubjectRow]) -> list[SubjectRow]:
             large_keys.append(row.key)
     params = {"keys": list(sizes), "sizes": list(sizes.values()), "large_keys": large_keys}
     letter_ids = dict(fetch_all(_LATEST_LETTERS, params))
-    letters = listing.get_summaries(letter_ids.values())
+    letters = get_summaries(letter_ids.values())
     return [replace(row, latest=letters.get(letter_ids[row.key])) if row.key in letter_ids else row for row in rows]
 
 
@@ -204,7 +206,7 @@ def _query_letters(
     """
     in_run = Q(pk__in=_select_run_items(filters).values("dead_letter_id")) if filters.run else Q()
     # A text search can miss letters that are not indexed yet, or whose payload is hidden.
-    caveats = [str(omission.label) for omission in listing.find_omissions(filters, now)]
+    caveats = [str(omission.label) for omission in find_omissions(filters, now)]
     version = load_rules().version
     if scan.list_unseen(version, 1):
         caveats.append(_("The subject rules have not been applied to every letter yet."))
@@ -269,7 +271,7 @@ def _build_rows(matches: Sequence[Row]) -> list[SubjectRow]:
 
     A subject that has been erased since that query is left out.
     """
-    letters = listing.get_summaries(match.latest_id for match in matches)
+    letters = get_summaries(match.latest_id for match in matches)
     keys = [match.subject_key for match in matches]
     links = DeadLetterSubject.objects.filter(dead_letter__in=letters, subject_key__in=keys)
     subjects = {subject.subject_key: subject for subject in links}

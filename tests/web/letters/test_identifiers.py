@@ -13,7 +13,7 @@ from deadletters.contents.payloads import letters as masked
 from deadletters.contents.payloads.identifiers import MAX_IDENTIFIERS
 from deadletters.erasure.services import erase_subject
 from deadletters.letters import search_index
-from deadletters.letters.queries import listing
+from deadletters.letters.queries.omissions import select_for_action
 from deadletters.live_queues.queries.lookup import find_messages
 from deadletters.models import LetterSearchEntry
 from queues import Terminal, handles, send, testing
@@ -62,7 +62,7 @@ def create_with_headers(headers, **fields):
 
 
 def select_ids(term):
-    querysets = listing.select_for_action(LetterFilter(q=term), now=timezone.now())
+    querysets = select_for_action(LetterFilter(q=term), now=timezone.now())
     return [pk for letters in querysets for pk in letters.values_list("pk", flat=True)]
 
 

@@ -18,7 +18,8 @@ from deadletters.common.json_view import WORKER_LIMITS, build_view
 from deadletters.contents.payloads import letters as masked
 from deadletters.groups import refingerprint, rollup
 from deadletters.letters import search_index
-from deadletters.letters.queries import keyset, listing, pages, text_search
+from deadletters.letters.queries import keyset, listing, omissions, pages, text_search
+from deadletters.letters.queries.omissions import Omission, select_for_action
 from deadletters.models import DeadLetter, FailureGroup, IndexVersion, LetterSearchEntry
 from deadletters.subjects.queries import get_subject_key
 from queues.maintenance import periodic
@@ -40,7 +41,7 @@ def get_limits(response):
 
 
 def select_ids(**terms):
-    querysets = listing.select_for_action(LetterFilter(**terms), now=timezone.now())
+    querysets = select_for_action(LetterFilter(**terms), now=timezone.now())
     return sorted(pk for letters in querysets for pk in letters.values_list("pk", flat=True))
 
 
@@ -444,8 +445,8 @@ def test_payload_search_stops_at_its_deadline_and_can_be_continued(page, monkeyp
     export = page.get("/letters/export.csv", {"payload": "quoted"}).text
     call_command("dead_letters", "list", "--payload", "quoted", "--as", create_user("lea", "Leads").username)
     messages = capsys.readouterr().err
-    assert str(listing.Omission.DEADLINE.label) in export
-    assert str(listing.Omission.DEADLINE.label) in messages
+    assert str(Omission.DEADLINE.label) in export
+    assert str(Omission.DEADLINE.label) in messages
     assert "--after" in messages
 
 
@@ -497,7 +498,7 @@ def test_action_checks_a_few_unindexed_letters_and_refuses_many(monkeypatch, ter
     new, _other = create_letter(**fields), create_letter()
     assert select_ids(**terms) == sorted([indexed.pk, new.pk])
 
-    monkeypatch.setattr(listing, "MAX_UNINDEXED", 1)
+    monkeypatch.setattr(omissions, "MAX_UNINDEXED", 1)
 
     with pytest.raises(ValidationError, match="indexed"):
         select_ids(**terms)
