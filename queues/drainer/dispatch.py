@@ -137,6 +137,7 @@ class MustNotRun(Exception):
     """The message ends with `result` instead of reaching its handler, for example because its payload is unreadable."""
 
     def __init__(self, result: Result) -> None:
+        super().__init__()  # Otherwise a traceback would print the result, with the message's body.
         self.result = result
 
 
