@@ -4,7 +4,7 @@ The work has three stages:
 
 1. When letters change, triggers insert deltas. Writers therefore never wait for a shared counter row.
 2. `roll_up` runs periodically. It adds the deltas to the stored counts, and creates an untitled group for each new
-   fingerprint. Its SQL is in `lifecycle/sql/groups/counts.sql`.
+   fingerprint. Its SQL is in `lifecycle/sql/groups/roll_up.sql`.
 3. `describe_new_groups` *describes* each untitled group: it derives the title and the other display texts from the
    group's sample letter.
 """

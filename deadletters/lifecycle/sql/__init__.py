@@ -92,6 +92,7 @@ FILES = [
     "rules/builds.sql",
     "groups/samples.sql",
     "groups/counts.sql",
+    "groups/roll_up.sql",
     "rules/policies.sql",
     "rules/restrictions.sql",
     "rules/letter_runs.sql",

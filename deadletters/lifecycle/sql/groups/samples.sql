@@ -27,7 +27,7 @@ $$;
 -- the copy's sample letter is deleted, the copy gets the neutral text, and never a new sample.
 --
 -- Locks: the groups and their aliases. It skips locked ones, because other writers lock groups before letters, and
--- waiting could deadlock. The skipped rows are handled later, by the roll-up (counts.sql) or by the cleanup task.
+-- waiting could deadlock. The skipped rows are handled later, by the roll-up (roll_up.sql) or by the cleanup task.
 CREATE FUNCTION deadletters_replace_samples(p_groups uuid[]) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     -- 1. The groups. s is the new sample letter, and is all NULL if the group has no letters.
