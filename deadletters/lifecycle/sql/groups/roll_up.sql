@@ -33,12 +33,12 @@ $$;
 CREATE FUNCTION deadletters_roll_up_groups(p_limit integer, p_min_version integer) RETURNS integer LANGUAGE plpgsql AS $$
 DECLARE
     v_applied integer;
-    v_fingerprints jsonb;
+    v_summaries jsonb;
 BEGIN
     IF NOT pg_try_advisory_xact_lock(hashtext('deadletters_roll_up_groups')) THEN
         RETURN 0;
     END IF;
-    -- 1. Delete the oldest deltas, and add them to each table of counts and trends. v_fingerprints gets a summary for
+    -- 1. Delete the oldest deltas, and add them to each table of counts and trends. v_summaries gets a summary for
     --    each fingerprint and source, which the later steps use.
     WITH deltas AS (
         -- A range, because "id IN (...)" becomes a quadratic nested loop while the statistics say that the table is
@@ -114,13 +114,13 @@ BEGIN
         DO UPDATE SET first_seen_at = least(s.first_seen_at, excluded.first_seen_at),
                       last_seen_at = greatest(s.last_seen_at, excluded.last_seen_at)
     )
-    SELECT jsonb_agg(to_jsonb(s)), sum(s.changes) INTO v_fingerprints, v_applied FROM per_source s;
+    SELECT jsonb_agg(to_jsonb(s)), sum(s.changes) INTO v_summaries, v_applied FROM per_source s;
 
     -- 2. Create a group for each fingerprint that has none, with the newest letter as its sample.
     WITH ungrouped AS (
         SELECT gen_random_uuid() AS group_id, e.fingerprint, e.version, e.first, e.last, l.*
           FROM (SELECT fingerprint, version, min(first) AS first, max(last) AS last
-                  FROM jsonb_to_recordset(v_fingerprints) AS e(fingerprint varchar, version smallint, first timestamptz,
+                  FROM jsonb_to_recordset(v_summaries) AS e(fingerprint varchar, version smallint, first timestamptz,
                        last timestamptz)
                  GROUP BY 1, 2) e
          CROSS JOIN LATERAL (
@@ -139,38 +139,40 @@ BEGIN
     )
     INSERT INTO deadletters_group_fingerprints (fingerprint, version, group_id) SELECT fingerprint, version, group_id FROM ungrouped;
 
-    -- 3. Update each affected group g. Read the two subqueries first:
-    --      s: the times of the group's new failures, and regressed_at if the group has regressed. In s, e is the
-    --         summary from step 1, and r is the group before this update.
-    --      n: the group's totals. `unfinished` is 0 if no letter is open, recovering or held.
+    -- 3. Update each affected group's times, state and totals.
+    WITH failures AS (
+        -- One row for each summary of step 1. state_at is when the group was marked as resolved or fixed, and
+        -- last_unexpected is the last failure that this state should have prevented, or NULL.
+        SELECT f.group_id, e.first, e.last, g.state_at, CASE g.state
+               WHEN 'resolved' THEN e.last
+               -- A failure counts only if its build includes the fix, and the fix is meant for the failure's source.
+               WHEN 'fixed' THEN (
+                   SELECT max(b.seen_at::timestamptz) FROM jsonb_each_text(e.last_seen_by_build) b(build, seen_at)
+                    WHERE CASE WHEN deadletters_includes_fix(e.source_table, b.build, g.fixed_in_generation)
+                               THEN deadletters_build_concerns_source(f.group_id, g.fixed_in_generation, e.source_table)
+                          END)
+               END AS last_unexpected
+          FROM jsonb_to_recordset(v_summaries) AS e(fingerprint varchar, version smallint, source_table text,
+               first timestamptz, last timestamptz, last_seen_by_build jsonb)
+          JOIN deadletters_group_fingerprints f ON f.fingerprint = e.fingerprint AND f.version = e.version
+          JOIN deadletters_failure_groups g ON g.group_id = f.group_id
+    ), news AS (
+        -- One row for each group. regressed_at is NULL unless the group has regressed.
+        SELECT group_id, min(first) AS first, max(last) AS last,
+               min(last) FILTER (WHERE last_unexpected > state_at) AS regressed_at
+          FROM failures GROUP BY group_id
+    )
     UPDATE deadletters_failure_groups g
-       SET last_seen_at = greatest(g.last_seen_at, s.last), first_seen_at = least(g.first_seen_at, s.first),
-           letters = n.letters, open_letters = n.open, is_finished = n.unfinished = 0,
-           state = CASE WHEN s.regressed_at IS NULL THEN g.state ELSE 'regressed' END,
-           state_at = coalesce(s.regressed_at, g.state_at),
+       SET last_seen_at = greatest(g.last_seen_at, news.last), first_seen_at = least(g.first_seen_at, news.first),
+           letters = totals.letters, open_letters = totals.open, is_finished = totals.unfinished = 0,
+           state = CASE WHEN news.regressed_at IS NULL THEN g.state ELSE 'regressed' END,
+           state_at = coalesce(news.regressed_at, g.state_at),
            -- The failures after regressed_after belong to the regression. A delta stores only the time of the last
-           -- failure in its minute, so the regression may have begun up to a minute before s.first.
-           regressed_after = CASE WHEN s.regressed_at IS NULL THEN g.regressed_after
-                                  ELSE greatest(g.state_at, s.first - interval '1 minute') END,
-           row_version = g.row_version + CASE WHEN s.regressed_at IS NULL THEN 0 ELSE 1 END
-      FROM (SELECT f.group_id, min(e.first) AS first, max(e.last) AS last,
-                   -- state_at is when the group was marked as resolved or fixed. The group has regressed if it has
-                   -- failed since then. The CASE gives the time of the last failure that counts, or NULL if none does.
-                   min(e.last) FILTER (WHERE r.state_at < CASE r.state
-                       WHEN 'resolved' THEN e.last
-                       -- The group was fixed in the build fixed_in_generation. A failure counts only if its build
-                       -- includes that fix, and the fix is meant for the failure's source.
-                       WHEN 'fixed' THEN (
-                           SELECT max(b.seen_at::timestamptz) FROM jsonb_each_text(e.last_seen_by_build) b(build, seen_at)
-                            WHERE CASE WHEN deadletters_includes_fix(e.source_table, b.build, r.fixed_in_generation)
-                                       THEN deadletters_build_concerns_source(f.group_id, r.fixed_in_generation, e.source_table)
-                                  END)
-                       END) AS regressed_at
-              FROM jsonb_to_recordset(v_fingerprints) AS e(fingerprint varchar, version smallint, source_table text,
-                   first timestamptz, last timestamptz, last_seen_by_build jsonb)
-              JOIN deadletters_group_fingerprints f ON f.fingerprint = e.fingerprint AND f.version = e.version
-              JOIN deadletters_failure_groups r ON r.group_id = f.group_id
-             GROUP BY f.group_id) s
+           -- failure in its minute, so the regression may have begun up to a minute before news.first.
+           regressed_after = CASE WHEN news.regressed_at IS NULL THEN g.regressed_after
+                                  ELSE greatest(g.state_at, news.first - interval '1 minute') END,
+           row_version = g.row_version + CASE WHEN news.regressed_at IS NULL THEN 0 ELSE 1 END
+      FROM news
      CROSS JOIN LATERAL (
            SELECT coalesce(sum(c.n), 0) AS letters,
                   coalesce(sum(c.n) FILTER (WHERE c.recovery_status = {{RecoveryStatus.PENDING}}), 0) AS open,
@@ -180,13 +182,13 @@ BEGIN
             CROSS JOIN LATERAL (
                   SELECT c.n, c.recovery_status FROM deadletters_group_counts c
                    WHERE c.fingerprint = f.fingerprint AND c.version = f.version LIMIT 10000) c
-            WHERE f.group_id = s.group_id) n
-     WHERE g.group_id = s.group_id;
+            WHERE f.group_id = news.group_id) totals
+     WHERE g.group_id = news.group_id;
 
     -- 4. Note which sources have regressed, and replace the samples whose letters have been deleted.
-    PERFORM deadletters_mark_regressed_sources(v_fingerprints);
+    PERFORM deadletters_mark_regressed_sources(v_summaries);
     PERFORM deadletters_replace_samples(ARRAY(
-        SELECT f.group_id FROM jsonb_to_recordset(v_fingerprints) AS e(fingerprint varchar, version smallint)
+        SELECT f.group_id FROM jsonb_to_recordset(v_summaries) AS e(fingerprint varchar, version smallint)
           JOIN deadletters_group_fingerprints f USING (fingerprint, version)));
     RETURN coalesce(v_applied, 0);
 END $$;
