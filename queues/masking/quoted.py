@@ -3,13 +3,6 @@
 For example, PostgreSQL reports "Failing row contains (7, ann, x)". Nothing in that text says that "x" is a password,
 but the payload does. So `Secrets` collects the values that were masked in the payload, and searches errors for them.
 
-A mask can itself reveal a secret: in "Traceback (most •••••• call last)", the password is obviously "recent". So the
-more a secret looks like an ordinary word, the fewer places are searched for it:
-
-- A long or random-looking secret is hidden even inside other words and in the source lines of a traceback.
-- Any other secret is hidden only as a whole word, and not in stack frames.
-- A very short secret must also be delimited like a value, for example by quotes.
-
 If a payload is too large to mask in full, its secrets are not known. Each of its words then counts as a secret, unless
 the payload has no sign of any. See `unexamined`.
 """
@@ -17,64 +10,33 @@ the payload has no sign of any. See `unexamined`.
 import json
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from functools import cache, partial
-from itertools import chain, groupby, islice
+from itertools import chain, islice
 from typing import Any
 from urllib.parse import quote, quote_plus, unquote
 
 from django.utils.functional import cached_property
 
 from deadletters.common.json_text import Gap, JSONObject
-from deadletters.common.text import escape_controls, make_storable, remove_colours
+from deadletters.common.text import escape_controls, make_storable
 from queues.masking.documents import Masked, MaskedJSON
+from queues.masking.quoted_spans import DISTINCTIVE, MIN_LENGTH, REJECTED, find_all, find_secrets, find_shared
 from queues.masking.secrets.formats import Span
 from queues.masking.secrets.names import fold_case
 from queues.masking.secrets.values import is_empty, is_known_word, looks_generated
 from queues.masking.text import MASK, MAX_TEXT_LENGTH, TOO_COMPLEX, mask_text
-from queues.masking.unexamined import PART_LENGTH, Unexamined, split_words
+from queues.masking.unexamined import PART_LENGTH, Unexamined
 
-_MIN_LENGTH = 3  # Shorter secrets are not searched for.
-# An error may shorten a secret, as in "its start..." or "...its end". Such a copy is recognised by the first or last
-# `PART_LENGTH` characters of the secret, and is masked up to the ellipsis. The characters in between are not
-# compared: if the mask grew with each matching character, a sender could guess the secret one character at a time.
-_MAX_CUT_DISTANCE = 8_000  # How far from those characters the ellipsis of a truncated secret may be.
 # An error that exceeds either of these limits is replaced with `TOO_COMPLEX`.
 _MAX_SEARCHED_CHARACTERS = 200_000_000  # The length of the error, times the number of strings to search for.
 _MAX_MATCHES = 5_000
 
-# A very short secret: up to 3 characters, or up to 5 letters.
-_SHORT = re.compile(r".{,3}|[A-Za-z]{,5}")
 # An ordinary key, such as "user_name". Any other key of a masked object is treated as secret data, as in a dictionary
 # whose keys are e-mail addresses.
 _FIELD_NAME = re.compile(r"[A-Za-z_-]++\d?")
-# A secret that is unlikely to occur by chance: 8 or more characters that mix digits with others, or 20 or more.
-_DISTINCTIVE = re.compile(r"(?=.*\d)(?=.*\D).{8}|.{20}", re.DOTALL)
-# The delimiters before and after a value, as in `=x;`, `(x,` or `"x"`.
-_BEFORE_VALUE = re.compile(r"""(?:\A|['"`(\[=]|[,:] ?)\Z""")
-_AFTER_VALUE = re.compile(r"""\\*+['"`)\],;&}@\r\n]|\Z""")
-# An offset inside a word, that is, between two letters or digits. An offset directly after an escape (\n, %20) or after
-# the "-p" of `mysql -px` does not match, because a new word starts there.
-_INSIDE_WORD = re.compile(r"(?<=[^\W_])(?<!\\[nrt])(?<!%[0-9A-F]{2})(?<!\\x[0-9a-f]{2})(?<! -p)(?=[^\W_])")
 # An offset between two letters or two digits. A name can join a word to a number, as in "order1042".
 _INSIDE_NAME_PART = re.compile(r"(?<=[^\W\d_])(?=[^\W\d_])|(?<=\d)(?=\d)")
 # A value inside a text, such as the ID in "/customers/42", but not a part of a date, an amount or an e-mail address.
 _VALUE_IN_TEXT = re.compile(r"[\w@+-]++(?>\.[\w@+-]++)*+")
-_CONTEXT_LENGTH = 50  # How many characters on each side of a match are read to find its delimiters.
-# The predictable parts of a stack trace: a Python frame with its source lines, a Java or .NET frame ("at ..."), the
-# name of an exception class, and Python's heading.
-_FRAME = re.compile(
-    r"""
-      ^ (?P<indent> [ |]*+ ) File[ ]"[^"\n]*+",[ ]line[ ].*+ (?P<source> (?> \n (?P=indent) [ ].*+ )*+ )
-    | ^ [ \t]++ at[ ][\w$<>]++\..*+
-    | ^ [ |]*+ (?> [a-z_][a-z_\d]*+ \. )++ [A-Z][A-Za-z]++ (?= :[ ] | [ ]\[ )  # An exception class with its module
-    | Traceback[ ]\(most[ ]recent[ ]call[ ]last\)
-    """,
-    re.MULTILINE | re.VERBOSE,
-)
-# A part of an error that is masked as a whole if it comes from an unexamined document, such as `ann@shop.example`.
-_TERM = re.compile(r"""(?> [^\s'"`,;:=()\[\]{}<>/&•….] | (?<=\w)\.(?=\w) )++""", re.VERBOSE)
-_MIN_SHARED_LENGTH = 4  # A term that has other words too must share this many characters with that document.
-_ELLIPSIS = re.compile(r"\.\.\.|…")
 # Deadletters leaves the marker "… (truncated, " where it has truncated a text. This matches the characters just before
 # the marker. They could be the start of a secret, but too short a part of it to be recognised (see `PART_LENGTH`).
 _BEFORE_OUR_CUT = re.compile(rf"[^•\n]{{1,{PART_LENGTH - 1}}}(?=\n?… \(truncated, )")
@@ -95,11 +57,12 @@ class Secrets:
             masked
             for document in documents
             for masked in document.secrets
-            # Where reading has stopped, values are masked on suspicion. `_unexamined` covers the real secrets.
+            # In a document that was not read to its end, a value can be masked for its position alone, without being a
+            # secret. `_unexamined` finds the real secrets of such a document.
             if not (document.unexamined and masked.is_by_position)
         ]
         self._unexamined = [Unexamined(document) for document in documents if document.unexamined]
-        self._is_searchable = all(document.is_searchable for document in documents)
+        self._is_searchable = all(document.is_searchable for document in documents)  # False if one was not read.
         self.has_decoder_error = any(document.has_decoder_error for document in documents)
         """True if a payload decoder has failed, so that a later attempt could find more secrets."""
 
@@ -114,7 +77,7 @@ class Secrets:
         return {
             spelling
             for value in values
-            if len(value) >= _MIN_LENGTH and not is_empty(value) and not is_known_word(value)
+            if len(value) >= MIN_LENGTH and not is_empty(value) and not is_known_word(value)
             for spelling in _spell(value)
         }
 
@@ -141,20 +104,20 @@ class Secrets:
         head = text[: 2 * MAX_TEXT_LENGTH]
         if len(self._spellings) * len(head) > _MAX_SEARCHED_CHARACTERS:
             return TOO_COMPLEX
-        shared = (span for document in self._unexamined for span in _find_shared(head, document))
+        shared = (span for document in self._unexamined for span in find_shared(head, document))
         spans = list(islice(chain(self._find(head), shared), _MAX_MATCHES))
         if len(spans) == _MAX_MATCHES:
             return TOO_COMPLEX
-        spans = [(start, end) for start, end in spans if start < end]
+        spans = [span for span in spans if span != REJECTED]
         return mask_text(text, known=spans) if spans else text
 
     def are_in(self, name: str) -> bool:
-        """Return True if a short text, such as a subject's ID, repeats a value that is masked, or that may be.
+        """Return True if a short text, such as a subject's ID, repeats a value that is masked.
 
-        As in `hide`, any value of a document that is too large to examine may be, if that has a sign of a secret.
-        A value that the masked payload also shows does not count.
+        In a document that is too large to examine and has a sign of a secret, every value counts as masked. A value
+        that the masked payload also shows does not count.
         """
-        return not self._is_searchable or any(self._select_hidden(name, self._find_known(name)))
+        return not self._is_searchable or any(self._select_hidden(name, find_secrets(name, self._spellings)))
 
     def hide_in_name(self, name: str) -> str:
         """Return a name that a sender has built from its message, such as a stream's, with the secrets masked.
@@ -168,8 +131,8 @@ class Secrets:
         matches = (
             span
             for secret in self._spellings
-            for span in _find_all(lowercase, fold_case(secret))
-            if _DISTINCTIVE.match(secret) or not any(_INSIDE_NAME_PART.match(name, offset) for offset in span)
+            for span in find_all(lowercase, fold_case(secret))
+            if DISTINCTIVE.match(secret) or not any(_INSIDE_NAME_PART.match(name, offset) for offset in span)
         )
         spans = list(islice(self._select_hidden(name, matches), _MAX_MATCHES))
         if len(spans) == _MAX_MATCHES:
@@ -178,9 +141,9 @@ class Secrets:
 
     def _select_hidden(self, name: str, matches: Iterable[Span]) -> Iterator[Span]:
         """Yield the `matches` in a name, and its parts from unexamined documents, unless the payload shows them."""
-        shared = (span for document in self._unexamined for span in _find_shared(name, document))
+        shared = (span for document in self._unexamined for span in find_shared(name, document))
         for start, end in chain(matches, shared):
-            if start < end and self._shown_values.isdisjoint((name, name[start:end])):
+            if (start, end) != REJECTED and self._shown_values.isdisjoint((name, name[start:end])):
                 yield start, end
 
     def hide_in_json(self, value: Any) -> Any:
@@ -198,28 +161,10 @@ class Secrets:
         return Masked(hidden, getattr(value, "original", value))
 
     def _find(self, text: str) -> Iterator[Span]:
-        """Yield the (start, end) offsets of the secrets in `text`.
-
-        A rejected match, such as one inside another word, is yielded as an empty span. It masks nothing, but it counts
-        towards the caller's limit on work, `_MAX_MATCHES`.
-        """
+        """Yield the (start, end) offsets of the secrets in `text`. `REJECTED` matches count towards `_MAX_MATCHES`."""
         if "… (truncated, " in text:  # Mask the last characters before each marker, in case they start a secret.
             yield from (match.span() for match in _BEFORE_OUR_CUT.finditer(text))
-        yield from self._find_known(text)
-
-    def _find_known(self, text: str) -> Iterator[Span]:
-        if not any(_may_quote(text, secret) for secret in self._spellings):
-            return
-        without_frames, with_source = _remove_frames(text)
-        has_ellipsis = _ELLIPSIS.search(without_frames)
-        for secret in self._spellings:
-            is_distinctive = _DISTINCTIVE.match(secret)
-            searched_text = with_source if is_distinctive else without_frames
-            for start, end in _find_all(searched_text, secret):
-                is_accepted = is_distinctive or _stands_alone(text, start, end)
-                yield (start, end) if is_accepted else (start, start)
-            if has_ellipsis and len(secret) > PART_LENGTH:
-                yield from _find_truncated(without_frames, secret)
+        yield from find_secrets(text, self._spellings)
 
 
 UNKNOWN_SECRETS = Secrets(MaskedJSON(None, is_searchable=False))
@@ -237,55 +182,6 @@ def iter_texts(value: Any) -> Iterator[str]:
 
 def _get_text(value: Any) -> str:
     return str(getattr(value, "text", value))  # A `RawJSON` number keeps its digits in `text`.
-
-
-def _remove_frames(text: str) -> tuple[str, str]:
-    """Return two copies of `text` in which line breaks overwrite the stack frames, so that the offsets stay valid.
-
-    The second copy keeps the frames' source code, where a distinctive secret is unlikely to occur by chance.
-    """
-    without_frames = _FRAME.sub(lambda frame: "\n" * len(frame[0]), text)
-    with_source = _FRAME.sub(lambda frame: (frame["source"] or "").rjust(len(frame[0]), "\n"), text)
-    return without_frames, with_source
-
-
-def _find_shared(text: str, document: Unexamined) -> Iterator[Span]:
-    """Yield the offsets of the parts of `text` that could be secrets of `document`, because it has the same words.
-
-    Adjacent terms are judged together, so that the short and common words of a passphrase are hidden with the others.
-    """
-    without_frames, with_source = _remove_frames(text)
-    is_shared = cache(partial(_is_shared, document=document))
-    for has_shared_words, run in groupby(_TERM.finditer(with_source), key=lambda term: is_shared(term[0])):
-        if not has_shared_words:
-            continue
-        terms = [
-            term
-            for term in run
-            if without_frames[term.start()] != "\n" or any(map(_DISTINCTIVE.match, split_words(term[0])))
-        ]
-        for start, end in _join_lines(text, terms):
-            part = text[start:end]
-            could_be_secret = len(part) >= _MIN_LENGTH and not is_empty(part) and not is_known_word(part)
-            if could_be_secret and _stands_alone(text, start, end) and document.may_have_secrets:
-                yield start, end
-
-
-def _is_shared(term: str, document: Unexamined) -> bool:
-    words = split_words(term)
-    shared = set(filter(document.has_word, words))
-    return shared == words or sum(map(len, shared)) >= _MIN_SHARED_LENGTH
-
-
-def _join_lines(text: str, terms: Iterable[re.Match[str]]) -> list[Span]:
-    """Return one span for the `terms` of each line."""
-    spans: list[Span] = []
-    for term in terms:
-        if spans and "\n" not in text[spans[-1][1] : term.start()]:
-            spans[-1] = spans[-1][0], term.end()
-        else:
-            spans.append(term.span())
-    return spans
 
 
 def _iter_hidden(masked: Masked) -> Iterator[str]:
@@ -337,47 +233,3 @@ def _spell(value: str) -> Iterable[str]:
     spellings |= {spelling.replace(mark, f"\\{mark}") for spelling in spellings for mark in "'\"/"}
     spellings |= {quote(data, safe) for safe in ("", "/", "!#$%&'()*+,/:;=?@[]")} | {quote_plus(data)}
     return spellings | set(map(escape_controls, spellings))
-
-
-def _may_quote(text: str, secret: str) -> bool:
-    """Return True if `text` might contain `secret`, whole or truncated. This is a quick test before a full search."""
-    # `_find` searches copies of `text` in which line breaks replace the stack frames. A secret with a line break could
-    # match in such a copy without being in `text`.
-    return "\n" in secret or secret[:PART_LENGTH] in text or secret[-PART_LENGTH:] in text
-
-
-def _find_all(text: str, part: str) -> Iterator[Span]:
-    end = 0
-    while (start := text.find(part, end)) >= 0:
-        end = start + len(part)
-        yield start, end
-
-
-def _stands_alone(text: str, start: int, end: int) -> bool:
-    """Return True if `text[start:end]` is not part of a longer word.
-
-    A very short match must also be between delimiters, such as quotes, brackets or commas. Terminal colours are
-    ignored, because their final "m" would count as a part of the word.
-    """
-    before = remove_colours(text[max(start - _CONTEXT_LENGTH, 0) : start])
-    text = before + text[start:end] + remove_colours(text[end : end + _CONTEXT_LENGTH])
-    start, end = len(before), len(before) + end - start
-    if _SHORT.fullmatch(text, start, end):
-        return bool(_BEFORE_VALUE.search(text, max(start - 2, 0), start) and _AFTER_VALUE.match(text, end))
-    return not _INSIDE_WORD.match(text, start) and not _INSIDE_WORD.match(text, end)
-
-
-def _find_truncated(text: str, secret: str) -> Iterator[Span]:
-    """Yield the (start, end) offsets of shortened copies of `secret`, such as "its start..." or "...its end".
-
-    A match without an ellipsis nearby is yielded as an empty span, which masks nothing but counts towards
-    `_MAX_MATCHES`.
-    """
-    # A shortened copy is no longer than the secret, so its ellipsis must be within this distance.
-    reach = min(len(secret), _MAX_CUT_DISTANCE) + len("...") - 1
-    for start, end in _find_all(text, secret[:PART_LENGTH]):
-        ellipsis = _ELLIPSIS.search(text, end, start + reach + 1)
-        yield (start, ellipsis.start()) if ellipsis else (start, start)
-    for start, end in _find_all(text, secret[-PART_LENGTH:]):
-        ellipsis = _ELLIPSIS.search(text, max(end - reach, 0), start)
-        yield (ellipsis.end(), end) if ellipsis else (end, end)
