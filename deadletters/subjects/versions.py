@@ -1,8 +1,8 @@
 """Build and match `LetterSearchEntry.subjects_version`, which says what the subject rules have done with a letter.
 
 The stored value is a version of the rules, followed by an `Outcome`. A version is 12 hexadecimal digits, or "" without
-rules. A letter is *unseen* unless it has the current version. A letter that no rule has seen has "". One that has
-changed since, or was left for the scan, has "0" (`OUTDATED`).
+rules. A letter is *unseen* unless its value is the current version with any outcome. A letter that no rule has seen
+has "". One that has changed since, or was left for the scan, has "0" (`OUTDATED`). The column's collation is C.
 
 Only a `COMPLETE` letter has exactly the current version. SQL relies on that: it purges no other letter while a legal
 hold could cover one of its missing subjects (see `deadletters_possibly_held`).

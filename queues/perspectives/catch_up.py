@@ -119,7 +119,7 @@ def _take_step(perspective: Perspective) -> bool:
         # The total for the progress display. If an unfinished catch-up has a higher total, keep that one.
         perspective.catch_up_total = max(perspective.catch_up_total or 0, perspective.catch_up_events.count())
         _start_running(perspective)
-    elif _get_step(perspective) is Step.AWAIT_RENAME:
+    elif _get_step(perspective) is Step.AWAIT_RENAME:  # Otherwise, `_start_running` has just checked that.
         _start_running(perspective)
     if _get_step(perspective) is Step.FOLLOW_PROGRESS:
         _follow_progress(perspective)

@@ -47,7 +47,10 @@ class MissedKey(ScheduleKey):
 
 @dataclass(frozen=True)
 class OutageKey(ScheduleKey):
-    """An alert about beat or the workers was last open at `Alert.last_seen_at`. An empty field stands for any value."""
+    """An alert about beat or the workers was last open at `Alert.last_seen_at`. An empty field stands for any value.
+
+    That alert explains the missed entries of its time, so they are not reported as well.
+    """
 
     PREFIX = "outage:"
     source: str = ""
@@ -58,5 +61,5 @@ class OutageKey(ScheduleKey):
 class QueueOutageKey(ScheduleKey):
     """A reported Celery queue last had no worker at `Alert.last_seen_at`. `OutageKey.match_all` includes these keys."""
 
-    PREFIX = "outage:::"
+    PREFIX = "outage:::"  # An `OutageKey` with empty fields.
     queue: str

@@ -5,8 +5,8 @@ Three objects describe an imported message:
 - `Reading`: the original message, extracted from a team's custom format for dead letters. For example, the body may be
   an envelope that wraps the original. The options `header_names` and `envelope_reader` describe that format.
 - `Diagnosis`: the error, queue and routing keys that the message's headers record.
-- `Route`: the candidates for the letter's destination. The queue where the message failed comes first, then the queue
-  from the `destinations` option, and then a guess.
+- `Route`: the candidates for the letter's destination. At import, the queue where the message failed comes first,
+  then the queue from the `destinations` option, and then a guess.
 """
 
 import re

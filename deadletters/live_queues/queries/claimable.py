@@ -7,6 +7,8 @@ A message's *claim state* is the first of these that applies:
 - 'not_next': The message is behind an earlier message of its stream, or behind a dead letter.
 - 'lane_closed': Its lane is paused, is an unreachable destination, or is a perspective that is not running.
 - 'claimable': The message waits only for a worker.
+
+The lists of lanes and messages ask a wider question. They call every due message waiting, even behind a running one.
 """
 
 from queues.core.sources import OUTBOX, PERSPECTIVES
@@ -16,7 +18,7 @@ def render_claim_state(source: str, *, blocked_after: str, stream_lease_expiry: 
     """Return an SQL expression for the claim state at `%(now)s` of `w`, a message of `source` with the column `lane`.
 
     The keyword arguments are SQL expressions, so that a query can look them up once for each stream or lane.
-    `blocked_after` is the result of `queues_blocked_after` for the message's stream.
+    `blocked_after` is the position after which a dead letter blocks the message's stream, or NULL.
     """
     same_queue = "earlier.perspective_name = w.lane" if source == PERSPECTIVES else "true"
     is_unavailable = {

@@ -35,7 +35,7 @@ def handle_list(context: Context) -> int:
     now = timezone.now()
     limit = get_limit(context.options)
     filters = get_filter(context.options, LetterFilter, after=context.options.after)
-    # For each reason why the search has left letters out (a `omissions.Omission`), the message that tells the user.
+    # For each reason why the search has left letters out (an `Omission`), the message that tells the user.
     skipped: dict[str, str] = {}
     cursor = None
     for page, rows in letters.list_letters(filters=filters, user=context.user, limit=limit, now=now):

@@ -46,6 +46,8 @@ CREATE FUNCTION deadletters_get_manual_rejection(
         SELECT g.held_sources FROM deadletters_failure_groups g
          WHERE g.group_id = p_group AND g.held_at IS NOT NULL AND (NOT p_include_held OR g.held_at > p_confirmed_at)
     ), coverage AS (
+        -- holding_group is the group whose hold applies to the letter. own_disposition is an operator's decision about
+        -- the letter itself.
         SELECT (SELECT CASE
                        WHEN r.holding_group IS NOT NULL THEN true
                        -- The letter's own hold hides holding_group, so compare the sources. NULL means every source.
