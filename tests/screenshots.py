@@ -48,7 +48,7 @@ def show_overview(page: Page) -> Locator:
 def show_group(page: Page) -> Locator:
     open_group(page, "RateExpired")
     expect(page.locator(".findings li").first).to_be_visible()
-    return page.locator("#letters [data-row]").nth(1)
+    return page.locator("#error")
 
 
 def show_letter(page: Page) -> Locator:
