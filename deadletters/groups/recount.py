@@ -1,8 +1,8 @@
 """Repair the stored counts after rows were loaded or deleted without firing the triggers that count them.
 
 Normally, triggers record each change as a delta row, and the periodic roll-up adds the deltas to the stored counts (see
-`lifecycle/sql/groups/counts.sql`). The statements here compare the counts with the actual rows, and write the
-difference.
+`counts.sql` and `roll_up.sql` in `lifecycle/sql/groups/`). The statements here compare the counts with the actual rows,
+and write the difference.
 """
 
 from django.db import connection, transaction

@@ -1,8 +1,8 @@
 """Replace the secrets in payloads, headers and errors with a mask ("••••••") before they are shown.
 
 Start reading at `text`, which masks a string. `documents` masks a JSON document, and `secrets` has the rules that both
-modules apply. `quoted` handles errors that repeat a secret from their message's payload, with the help of
-`unexamined` if that payload is too large to mask.
+modules apply. `quoted` and `quoted_spans` handle errors that repeat a secret from their message's payload, with the
+help of `unexamined` if that payload is too large to mask.
 
 Terms:
 
