@@ -40,6 +40,12 @@ from tests.web.live_queues.conftest import MAIL, SHIP
 pytestmark = pytest.mark.django_db
 
 
+@pytest.fixture(autouse=True)
+def late_retries(settings):
+    """After the default delay of a few seconds, a failed message could run again during a slow test."""
+    settings.QUEUES = settings.QUEUES | {"BACKOFF_BASE_SECONDS": 120}
+
+
 @pytest.fixture
 def one_per_batch(monkeypatch):
     monkeypatch.setattr(bulk, "BATCH_ROWS", 1)
