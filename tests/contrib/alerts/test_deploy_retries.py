@@ -48,6 +48,7 @@ def test_deploys_that_fix_nothing_send_no_notification(shop, timeline, letters, 
     assert timeline.get_pages() == []
 
 
+@pytest.mark.slow
 def test_untried_letters_are_announced_once_and_counted_on_their_group(shop, timeline, admin_client):
     leave_letters(shop, 40)
 
@@ -62,6 +63,7 @@ def test_untried_letters_are_announced_once_and_counted_on_their_group(shop, tim
     assert f"left {40 - len(shop.list_called('2.1'))} letters untried" in get_text(page, "[data-untried]")
 
 
+@pytest.mark.slow
 def test_retry_that_another_error_stops_is_reported(shop, timeline):
     leave_letters(shop, 25)
 

@@ -83,6 +83,7 @@ def page_and_mute(traffic, minutes):
     run(traffic, 1)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("threshold", [2, 1])
 @pytest.mark.parametrize(("muted_for", "page_count"), [(23 * HOUR, 2), (DAY, 1)])
 def test_letters_page_again_after_a_mute_only_within_a_day(timeline, traffic, threshold, muted_for, page_count):
@@ -188,6 +189,7 @@ def render_invoice(order):
     return order["total"]
 
 
+@pytest.mark.slow
 def test_deploy_that_breaks_a_django_task_pages(timeline, traffic, settings):
     from django.tasks import task
 
@@ -243,6 +245,7 @@ def test_failure_of_the_first_of_100_messages_in_a_stream_pages(timeline, traffi
     assert page.resolved_at is None
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("error", [BUG, CardDeclined("Insufficient funds")], ids=["bug", "terminal"])
 def test_incident_that_goes_quiet_with_an_open_letter_is_not_announced_again(timeline, traffic, error):
     traffic.send(CHARGE, error, max_attempts=1)
@@ -255,6 +258,7 @@ def test_incident_that_goes_quiet_with_an_open_letter_is_not_announced_again(tim
     assert mentions(notification, CHARGE, type(error).__name__)
 
 
+@pytest.mark.slow
 def test_notification_about_a_message_that_reaches_max_delays_names_the_limit(timeline, traffic):
     traffic.register(PARCEL, max_delays=2)
     traffic.send(PARCEL, Delay(60))
@@ -277,6 +281,7 @@ def test_many_messages_that_reach_max_delays_do_not_page(timeline, traffic):
     assert timeline.list_opened_pages() == []
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("max_attempts", [1, 10], ids=["letters", "retrying"])
 def test_notification_adds_up_the_messages_of_all_blocked_streams(timeline, traffic, max_attempts):
     traffic.register(PARCEL, after_death="hold")

@@ -128,6 +128,7 @@ def test_outage_under_a_policy_is_retried_automatically_and_is_accounted_for(ord
     assert not IncidentMessage.objects.exists()
 
 
+@pytest.mark.slow
 def test_week_of_nightly_outages_announces_seven_starts_despite_a_leftover_letter(orders, fail_payment):
     fail_payment()
     nights = []
@@ -174,6 +175,7 @@ def test_day_of_failures_that_heal_themselves_sends_six_notifications_and_pages_
     assert ": 70 recovered." in notifications[-1].body
 
 
+@pytest.mark.slow
 def test_next_outage_is_announced_while_the_policy_still_fails_to_recover_the_last(orders):
     dead_letter_messages(1)
     check()
@@ -213,6 +215,7 @@ def test_outage_that_heals_before_the_first_check_is_announced(orders, settings)
     assert check_gists() == [(NOBODY, "Incident started and ended (new error)")]
 
 
+@pytest.mark.slow
 def test_each_task_of_a_group_starts_escalates_and_ends_once(orders, fail_payment):
     dead_letter_messages(1)
     check()

@@ -33,6 +33,7 @@ def list_alerts(timeline, channel="default"):
     return [(minute, each) for minute, each in timeline.sent[channel] if "Rule: Schedule missed" in each.body]
 
 
+@pytest.mark.slow
 def test_miss_is_reported_once_within_five_minutes_of_its_grace_and_resolved_by_a_success(timeline):
     start_beat({"carts": sends(schedule=600)})
 
@@ -102,6 +103,7 @@ def test_alert_is_resolved_when_its_entry_is_disabled_or_deleted(timeline, end):
     assert [each.is_success for _, each in list_alerts(timeline)] == [False, True]
 
 
+@pytest.mark.slow
 def test_entries_that_are_missed_together_share_a_notification_and_a_page(timeline):
     AlertRule.objects.create(name="Schedule missed", kind=AlertKind.SCHEDULE_MISSED, channel="pager")
     start_beat({f"job {number}": sends(f"jobs.Job{number % 2}") for number in range(500)})

@@ -11,6 +11,7 @@ from tests.contrib.alerts.week import HOUR
 from tests.support.factories import create_letter
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_reopened", [False, True])
 def test_letter_that_a_note_holds_needs_attention_and_reaches_the_chat(timeline, operator, is_reopened):
     letter = create_letter(error="ConnectionRefusedError: [Errno 111] Connection refused")

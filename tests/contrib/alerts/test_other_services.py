@@ -39,6 +39,7 @@ def use_channels(settings, **urls):
     AlertRule.objects.exclude(channel__in=urls).delete()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("url", "resolutions"),
     [(PAGERDUTY, 1), (f"betterstack://{'a' * 24}", 0), (f"https://api.spike.sh/v1/alerts/{'a' * 32}", 0)],

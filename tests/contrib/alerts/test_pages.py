@@ -193,6 +193,7 @@ def test_earlier_letter_with_another_error_does_not_keep_a_page_open(timeline, f
     assert len([title for title in timeline.get_titles() if "ended" in title]) == 1
 
 
+@pytest.mark.slow
 def test_bad_build_that_returns_after_its_rollback_pages_again_although_one_letter_is_left(timeline, traffic, fail):
     timeline.run(1, lambda: traffic.deploy("1.0"))
     timeline.run(1, lambda: traffic.deploy("1.1"))
@@ -276,6 +277,7 @@ def test_isolated_failures_of_a_handler_that_runs_once_are_no_long_outage(timeli
     assert timeline.get_pages() == []
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("error", [BUG, DECLINED])
 def test_chat_hears_once_of_messages_behind_a_held_letter(timeline, traffic, fail, error):
     traffic.register(PARCEL, after_death="hold")
@@ -441,6 +443,7 @@ def test_refusal_of_a_broker_pages_although_it_is_stored_as_terminal(timeline, m
     assert len(timeline.list_opened_pages()) == pages
 
 
+@pytest.mark.slow
 def test_recurring_terminal_error_is_announced_once_a_day_and_never_ends(timeline, fail):
     for _ in range(6):
         fail(DECLINED)

@@ -22,6 +22,7 @@ def fail(error, count=1):
     assert DeadLetter.objects.exists()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_paused", [True, False])
 def test_outage_notifies_at_once_and_pages_after_an_hour(timeline, operator, is_paused):
     if is_paused:
@@ -39,6 +40,7 @@ def test_outage_notifies_at_once_and_pages_after_an_hour(timeline, operator, is_
     assert ("automatic" in timeline.get_titles()[0]) != is_paused
 
 
+@pytest.mark.slow
 def test_pauses_neither_delay_nor_resolve_a_page(timeline, operator):
     fail(ConnectionRefusedError())
 

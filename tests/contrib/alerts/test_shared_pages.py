@@ -49,6 +49,7 @@ def test_another_error_opens_its_own_page(timeline, traffic):
     assert len(timeline.list_opened_pages()) == 2
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("has_ended", "page_count"), [(True, 2), (False, 1)])
 def test_later_outage_opens_its_own_page_only_if_the_older_outage_has_ended(timeline, traffic, has_ended, page_count):
     traffic.send(MAIL, ConnectionRefusedError(), max_attempts=-1)

@@ -338,6 +338,7 @@ def test_destination_without_a_route_is_no_outage(timeline):
     assert "no route" in timeline.sent["pager"][0][1].body
 
 
+@pytest.mark.slow
 def test_new_message_is_not_overdue_because_its_type_has_long_been_stalled(timeline, orders):
     orders.error = ConnectionRefusedError()
     orders.place(max_attempts=3)
@@ -436,6 +437,7 @@ def test_slow_outage_behind_a_backlog_is_seen_and_not_blamed_on_the_workers(time
     assert timeline.get_titles() == [f"Retrying automatically. Incident started: ConnectionResetError in {ORDER}"]
 
 
+@pytest.mark.slow
 def test_page_is_resolved_when_its_rule_no_longer_covers_the_queue(timeline, orders):
     timeline.run(10, orders.place, step=5)
 

@@ -225,6 +225,7 @@ def test_muted_letters_are_only_a_total(timeline, traffic):
     assert muted == "Muted letters, which are not listed: 1."
 
 
+@pytest.mark.slow
 def test_one_summary_is_sent_each_day(timeline, traffic):
     create_old_letter()
 

@@ -180,6 +180,7 @@ def test_rollback_unblocks_a_perspective(project, shop):
     assert [message.payload for message in state["applied"]] == [0, 1, 2]
 
 
+@pytest.mark.slow
 def test_second_rollback_to_a_build_recovers_the_next_letters(broken_shop):
     broken_shop.order()
     broken_shop.deploy("1.0")
@@ -201,6 +202,7 @@ def test_each_build_gets_one_send_however_often_it_returns(broken_shop):
     assert count_sends() == 2
 
 
+@pytest.mark.slow
 def test_letters_behind_failed_canaries_wait_for_the_next_deploy(broken_shop):
     broken_shop.order(22)
 

@@ -107,6 +107,7 @@ def test_run_tries_another_letter_each_minute_and_recovers_all_when_the_error_cl
     assert OperatorAction.objects.filter(run_id=run.pk, action="run_continue").count() == 1
 
 
+@pytest.mark.slow
 def test_gate_closes_if_the_error_returns_after_many_successes(shop, start_waiting):
     dead_letter_messages(100)
     start_waiting()

@@ -71,6 +71,7 @@ def test_letter_is_sent_at_most_its_limit_and_then_needs_attention(handlers):
     assert RecoveryRun.objects.get().state == RunState.FINISHED
 
 
+@pytest.mark.slow
 def test_each_delay_is_longer_up_to_two_hours(orders):
     fail(orders, 1)
     delays = []
@@ -116,6 +117,7 @@ def test_next_run_of_a_group_does_not_send_its_canary_early(handlers):
     assert len(orders.payloads) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [30, pytest.param(1_000, marks=LONG)])
 def test_backlog_recovers_within_five_minutes_of_a_short_outage(orders, count):
     fail(orders, count)
@@ -251,6 +253,7 @@ def test_release_restarts_the_count_and_the_day(handlers, operator):
     assert count_statuses() == {HELD: 1}
 
 
+@pytest.mark.slow
 def test_letters_of_a_stream_are_sent_in_order(orders):
     fail(orders, 20, stream="cart")
     run_for(10 * MINUTE)
@@ -300,6 +303,7 @@ def test_send_gets_the_usual_attempts(handlers, make_all_due):
     assert DeadLetter.objects.get().recovery_attempts == 1
 
 
+@pytest.mark.slow
 def test_idle_gates_neither_delay_a_canary_nor_cost_a_step_each(orders, monkeypatch):
     monkeypatch.setattr(dispatcher, "MAX_IDLE_GATES", 1)
     for orders.error in (KeyError, OSError, TypeError, ValueError):

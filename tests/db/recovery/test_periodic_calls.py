@@ -45,6 +45,7 @@ def test_newest_call_is_sent_once_and_the_others_close(worker):
     assert DeadLetter.objects.filter(duplicate_of=newest.pk).count() == 9
 
 
+@pytest.mark.slow
 def test_only_the_newest_is_tried_while_calls_keep_failing(worker):
     add_policy(first_delay_seconds=60)
     for task_id in "0123":

@@ -49,6 +49,7 @@ def test_declined_card_does_not_stop_a_rollback(shop):
     assert shop.get_letter(declined).recovery_status == OPEN
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("unfixable", [1, 19])
 def test_old_unfixable_letters_do_not_stop_a_rollback(shop, unfixable):
     shop.fail(shop.order(unfixable))
@@ -105,6 +106,7 @@ def test_delayed_canary_does_not_hold_up_the_other_letters(shop):
     assert sorted(shop.completed) == others
 
 
+@pytest.mark.slow
 def test_letters_that_have_never_been_retried_go_first(shop):
     shop.fail(shop.order(20))
     shop.deploy("1.2", BUG)

@@ -112,6 +112,7 @@ def test_run_that_failed_before_an_older_one_was_repeated_still_runs(settings):
     assert shop.billed == first + second
 
 
+@pytest.mark.sweep
 @any_error
 def test_held_runs_do_not_delay_another_schedule_of_their_stream(settings, error):
     shop = BillingShop(settings)
@@ -123,6 +124,7 @@ def test_held_runs_do_not_delay_another_schedule_of_their_stream(settings, error
     assert list_statuses() == [HELD] * 4 + [RECOVERED] * 2
 
 
+@pytest.mark.slow
 def test_chat_and_group_ask_for_a_decision(settings, admin_client):
     settings.DEADLETTERS = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": {"default": "json://127.0.0.1:9"}}
     create_default_alert_rules()

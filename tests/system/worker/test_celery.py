@@ -92,6 +92,7 @@ def crash_database(cluster):
     cluster.servers.postgres.start()
 
 
+@pytest.mark.slow
 def test_worker_stands_in_for_a_stopped_beat(cluster):
     eventually(lambda: cluster.execute("SELECT name FROM queues_due_work WHERE name = 'tick'"), "a tick arrives")
     stand_in = "UPDATE queues_due_work SET due_at = due_at - interval '1 min' WHERE name = 'tick' RETURNING due_at"
