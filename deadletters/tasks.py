@@ -8,6 +8,7 @@ from contextlib import suppress
 from celery import Task
 
 from deadletters.base.wakeups import DISPATCHER, SCHEDULER
+from queues import schema
 from queues.maintenance import poller
 from queues.tasks import queues_task
 from queues.workers import wakeups
@@ -32,7 +33,7 @@ def dispatch_runs(task: Task) -> None:
 
     # If this process has no free database connection, the periodic job "dispatch runs" advances the runs later.
     with suppress(NoFreeConnection), connect_for_periodic_work():
-        if advance_runs():
+        if schema.may_work() and advance_runs():
             wakeups.send(DISPATCHER)
     if not task.request.called_directly:
         # Celery beat's tasks check for due messages and periodic jobs, but they can get stuck in the broker behind many

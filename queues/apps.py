@@ -27,15 +27,18 @@ class QueuesConfig(AppConfig):
     def ready(self) -> None:
         require_eager_imports()
         # Importing `tasks` registers the Celery tasks, and importing `checks` registers the system checks.
-        from queues import db, sql, task_backend, tasks  # noqa: F401
+        from queues import db, schema, sql, task_backend, tasks  # noqa: F401
         from queues.conf import conf
         from queues.core.registry import registry
         from queues.maintenance import periodic
+        from queues.routers import list_app_labels
         from queues.setup import bootstrap, checks, definitions, fixtures, migrating  # noqa: F401
         from queues.workers import schedule
 
         for name in queues.__all__:  # `mock.patch` would take an unresolved lazy import for the object to imitate.
             getattr(queues, name)
+        for label in list_app_labels():  # Read them now, before an upgrade in place can replace the files.
+            schema.list_migrations(label)
         conf()  # Invalid settings fail at start-up rather than at the first message.
         registry.reserve_celery_queues(lambda: conf().get_celery_queues())
         autodiscover_modules("handlers")

@@ -1,17 +1,22 @@
 from django.db import migrations, models
 
+from queues.indexes import BuildIndex, DropIndex
+
 
 class Migration(migrations.Migration):
+    atomic = False
+
     dependencies = [
         ("deadletters", "0005_schedules"),
+        ("queues", "0005_identity"),
     ]
 
     operations = [
-        migrations.RemoveIndex(
+        DropIndex(
             model_name="deadletter",
             name="wh_dead_letters_refingerprint",
         ),
-        migrations.AddIndex(
+        BuildIndex(
             model_name="deadletter",
             index=models.Index(
                 condition=models.Q(

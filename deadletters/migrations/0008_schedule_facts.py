@@ -1,8 +1,5 @@
-from django.contrib.postgres.indexes import GinIndex, OpClass
 from django.db import migrations, models
-from django.db.models.lookups import IsNull
 
-RUNS = models.Func(template="coalesce(origin -> 'schedules', metadata -> 'schedules')", output_field=models.JSONField())
 TEXTS = ("app", "digest", "sent_queue", "failure_error")
 FLAGS = ("has_current_beat", "has_current_workers", "is_send_failure", "is_placeholder")
 TIMES = (
@@ -44,14 +41,5 @@ class Migration(migrations.Migration):
         ),
         migrations.AddConstraint(
             "schedule", models.UniqueConstraint(name="deadletters_schedules_entry", fields=["name", "app"])
-        ),
-        migrations.AddIndex(
-            "deadletter",
-            GinIndex(
-                OpClass(RUNS, "jsonb_path_ops"),
-                name="wh_dead_letters_by_schedule",
-                condition=models.Q(IsNull(RUNS, False)),
-                fastupdate=False,
-            ),
         ),
     ]

@@ -11,9 +11,6 @@ import hashlib
 import json
 import secrets
 import sys
-import time
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -25,7 +22,7 @@ from django.contrib.staticfiles.finders import get_finders
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError, call_command
-from django.db import OperationalError, connection
+from django.db import OperationalError
 from django.db.models.signals import pre_migrate
 from kombu.exceptions import OperationalError as BrokerError
 
@@ -45,11 +42,11 @@ from deadletters.standalone.environment import (
 from queues.conf import conf as queues_conf
 from queues.core.exceptions import InvalidSetting
 from queues.core.registry import registry
+from queues.setup.locks import hold_advisory_lock
 from queues.setup.migrating import guard, reject_newer_database, reject_old_database
 
 ADVISORY_LOCK = 0x6465_6164_6C74_7273
 """The key of the PostgreSQL advisory lock for migrations. It is "deadltrs" in ASCII."""
-LOCK_TIMEOUT_SECONDS = 600
 BROKER_TIMEOUT_SECONDS = 10
 
 
@@ -60,7 +57,7 @@ def main() -> int:
         django.setup()
         pre_migrate.connect(_report_migrations, sender=apps.get_app_config("queues"))
         migrate()
-        with _migration_lock():
+        with hold_advisory_lock(ADVISORY_LOCK):
             password = ensure_admin_user(settings.DATA_DIR / "login")
         collect_static(Path(settings.STATIC_ROOT))
         _check_broker()
@@ -71,6 +68,8 @@ def main() -> int:
             apps.get_model("django_celery_beat.PeriodicTask").objects.filter(
                 description=DEMO_SCHEDULE_DESCRIPTION
             ).delete()
+    except CommandError as exc:
+        raise StartupError(str(exc)) from exc
     except ModuleNotFoundError as exc:
         raise StartupError(f"{exc}. Install it, or check DEADLETTERS_APPS.") from exc
     # Only warn about an unknown environment variable, because the configuration file can use any name as `${NAME}`.
@@ -144,7 +143,7 @@ def migrate() -> None:
         raise StartupError(INVALID_ALERT_URL)
     pre_migrate.connect(_limit_all_lock_waits, sender=apps.get_app_config("queues"))
     try:
-        with _migration_lock():
+        with hold_advisory_lock(ADVISORY_LOCK):
             reject_old_database()
             reject_newer_database()
             # Run the system checks here, because Django's `migrate` would bury an error among the warnings.
@@ -217,33 +216,6 @@ def _check_broker() -> None:
         raise StartupError(f"Cannot use the broker at CELERY_BROKER_URL: {exc}.") from exc
     except ValueError:  # The message may quote a part of the password.
         raise StartupError("CELERY_BROKER_URL: invalid URL.") from None
-
-
-@contextmanager
-def _migration_lock() -> Iterator[None]:
-    """Hold an advisory lock so that two hosts do not migrate at the same time.
-
-    Session-level locks do not work through PgBouncer, so an open transaction on a second connection holds the lock.
-    """
-    deadline = time.monotonic() + LOCK_TIMEOUT_SECONDS
-    with closing(connection.copy()) as holder:
-        holder.set_autocommit(False)
-        with holder.cursor() as cursor:
-            # Poll, because a blocking query could deadlock. The host that holds the lock may run CREATE INDEX
-            # CONCURRENTLY, which waits for every query that began before it. That would include the blocking query.
-            while True:
-                # The transaction sits idle while it holds the lock, so PostgreSQL must not time it out.
-                cursor.execute("SET LOCAL idle_in_transaction_session_timeout = 0")
-                cursor.execute("SELECT pg_try_advisory_xact_lock(%s)", [ADVISORY_LOCK])
-                (is_locked,) = cursor.fetchone()
-                if is_locked:
-                    break
-                holder.rollback()  # Return the server connection to PgBouncer's pool.
-                if time.monotonic() > deadline:
-                    raise StartupError("Timed out waiting for another process to finish migrating the database.")
-                time.sleep(0.2)
-        yield
-        holder.rollback()
 
 
 def _read_password(login_file: Path) -> str | None:

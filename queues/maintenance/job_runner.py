@@ -28,9 +28,11 @@ from itertools import chain
 from typing import Any, NamedTuple
 
 from django.db import Error, connection, connections
-from django.db.models import Case, QuerySet, Value, When
+from django.db.models import BooleanField, Case, QuerySet, Value, When
+from django.db.models.expressions import RawSQL
 from django.db.models.functions import Greatest, Now
 
+from queues import schema
 from queues.conf import conf
 from queues.db import use_unpooled_connection
 from queues.logs import get_logger
@@ -63,7 +65,7 @@ class Outcome(Enum):
     NOTHING_DONE = auto()
     """The function raised `NothingDone`."""
     ALREADY_STARTED = auto()
-    """Another thread or process started the job first."""
+    """Another thread or process started the job first, or an upgrade has stopped the work."""
     NO_CONNECTION = auto()
     """This process had no free database connection, so the job stays due."""
 
@@ -275,7 +277,8 @@ def _run(state: PeriodicJobState, lease: timedelta) -> RunResult:
     started_at = state.now
     rows = DueWork.objects.filter(name=job.name)
     # Compare-and-swap: an update of `unchanged` matches no row if another process has started the job since the poll.
-    unchanged = rows.filter(started_at=state.row.started_at, lease_expiry=state.row.lease_expiry)
+    may_start = RawSQL(schema.build_work_condition(), [], output_field=BooleanField())  # noqa: S611
+    unchanged = rows.filter(may_start, started_at=state.row.started_at, lease_expiry=state.row.lease_expiry)
     # `job.entry` is an entry in Celery beat's schedule. A job that has one stores no due time, because
     # `PeriodicJobState.due_at` computes that time from the entry.
     next_at = None if job.entry else started_at + timedelta(seconds=job.seconds)

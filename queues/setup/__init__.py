@@ -1,8 +1,9 @@
 """Install the queues in a project and its database: `migrate`, SQL definitions, system checks and fixtures.
 
 Migrations create only the tables. `migrating` extends `migrate` so that it also installs the SQL functions, through
-`definitions`, and `bootstrap` then creates the initial rows. `readiness` makes workers wait for all this. Start
-reading at `migrating`.
+`definitions`, and `bootstrap` then creates the initial rows. `pausing` stops the workers meanwhile, and `locks`
+keeps the senders going. `readiness` makes workers wait for a database that matches their code. Start reading at
+`migrating`.
 
 Terms:
 

@@ -9,7 +9,7 @@ from queues.maintenance import periodic
 from queues.perspectives import subscriptions
 from queues.routers import list_app_labels
 from queues.setup.checks import list_rebuild_warnings
-from queues.setup.migrating import has_table, is_migrated, update_definitions
+from queues.setup.migrating import end_pause, has_table, is_migrated, update_definitions
 from queues.setup.restores import pause_if_restored
 from queues.store import partitions
 from queues.workers import schedule
@@ -21,7 +21,10 @@ def after_migrate(using: str, stdout: TextIO | None = None, **_: Any) -> None:
     The rows are the Celery beat entries, the periodic jobs, and the subscriptions of perspectives and dead-letter
     hooks. They are created only if the `queues` app is fully migrated.
     """
-    update_definitions(using)
+    try:
+        update_definitions(using)
+    finally:
+        end_pause()
     if not is_migrated("queues", using):
         return
     pause_if_restored()

@@ -18,7 +18,7 @@ import hashlib
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from functools import cache
+from functools import cache, partial
 from typing import NamedTuple
 
 from django.apps import apps
@@ -29,6 +29,7 @@ from psycopg import errors
 
 from queues.db import as_dict, read_rows
 from queues.routers import CORE_APPS, list_app_labels
+from queues.setup import locks
 
 # Matches `CREATE FUNCTION f(a text) RETURNS text LANGUAGE sql AS $$ SELECT a $$;`. The `header` is everything between
 # the name and ` AS $$`. A view or trigger has no `body`, so its `header` is the whole rest of the statement.
@@ -107,6 +108,11 @@ class Installed(NamedTuple):
         match = re.match(rf"{_COMMENT_PREFIX} (\w+)", self.comment)
         return match[1] if match else None
 
+    @property
+    def table(self) -> str | None:
+        """The table of a trigger, or None for a function or view."""
+        return self.identity.rpartition(" ON ")[2] if self.kind == "TRIGGER" else None
+
 
 class Definition(NamedTuple):
     """The CREATE statement of a function, view or trigger, parsed from a `.sql` file.
@@ -121,6 +127,11 @@ class Definition(NamedTuple):
     name: str
     header: str
     body: str | None
+
+    @property
+    def table(self) -> str | None:
+        """The table of a trigger, or None for a function or view."""
+        return re.findall(r"\sON\s+(\w+)", self.header)[0] if self.kind == "TRIGGER" else None
 
     @property
     def sql(self) -> str:
@@ -175,22 +186,46 @@ def list_missing_apps(connection: BaseDatabaseWrapper) -> list[str]:
 
 
 def install(connection: BaseDatabaseWrapper, app_labels: Sequence[str]) -> None:
-    """Create, replace and drop objects until the database matches the apps' definitions, in one transaction.
+    """Create, replace and drop objects until the database matches the apps' definitions.
 
     Unchanged objects are left alone. A changed object is replaced in place where possible, which keeps its privileges.
-    Replacing a function blocks no query. Replacing a view or a trigger locks the view or the trigger's table.
+
+    The functions and views change together, in one transaction that blocks no sender. Changing a trigger locks its
+    table, so the triggers of each table get a short transaction of their own. Obsolete functions and views go last.
 
     Raises:
-        DatabaseError: A statement failed, for example because a view of the host project uses an obsolete function.
+        CommandError: A statement failed, for example because a view of the host project uses an obsolete function.
     """
-    with _open_schema(connection) as (cursor, schema):
-        cursor.execute("SELECT pg_advisory_xact_lock(hashtext('queues.definitions'))")
-        definitions, owned = _read(cursor, schema, app_labels)
-        for definition in definitions:
-            if not definition.is_up_to_date(owned):
-                dropped = _replace(cursor, schema, definition, definitions, owned)
-                owned = [installed for installed in owned if installed not in dropped]
-        _drop(cursor, _find_obsolete(owned, definitions), definitions)
+
+    def run_step[T](step: Callable[[CursorWrapper, str], T]) -> T:
+        def attempt() -> T:
+            with _open_schema(connection) as (cursor, schema):
+                return step(cursor, schema)
+
+        return locks.run_with_retries(connection, "Replacing the SQL functions", attempt)
+
+    definitions, owned = run_step(partial(_read, app_labels=app_labels))
+    owned = run_step(partial(_update, table=None, definitions=definitions, owned=owned))
+    stale = [each for each in definitions if each.table and not each.is_up_to_date(owned)]
+    for table in sorted({each.table for each in stale + _find_obsolete(owned, definitions) if each.table}):
+        owned = run_step(partial(_update, table=table, definitions=definitions, owned=owned))
+    run_step(lambda cursor, _schema: _drop(cursor, _find_obsolete(owned, definitions), definitions))
+
+
+def _update(
+    cursor: CursorWrapper, schema: str, *, table: str | None, definitions: list[Definition], owned: list[Installed]
+) -> list[Installed]:
+    """Update the triggers of `table` or, for None, the functions and views. Return what is left of `owned`."""
+    dropped: list[Installed] = []
+    for definition in definitions:
+        # A trigger that had to be dropped for the sake of a function must be back before the transaction ends.
+        was_dropped = any(installed.name == definition.name for installed in dropped)
+        if was_dropped or (definition.table == table and not definition.is_up_to_date(owned)):
+            dropped += _replace(cursor, schema, definition, definitions, owned)
+            owned = [installed for installed in owned if installed not in dropped]
+    obsolete = [installed for installed in _find_obsolete(owned, definitions) if table and installed.table == table]
+    _drop(cursor, obsolete, definitions)
+    return [installed for installed in owned if installed not in obsolete]
 
 
 def uninstall(connection: BaseDatabaseWrapper, app_label: str) -> None:
@@ -202,14 +237,19 @@ def uninstall(connection: BaseDatabaseWrapper, app_label: str) -> None:
             install(connection, CORE_APPS)
 
 
-def find_host_dependents(connection: BaseDatabaseWrapper, tables: Iterable[str]) -> set[str]:
-    """Return descriptions of the host project's database objects that depend on `tables` or on our views.
+def list_names(connection: BaseDatabaseWrapper, tables: Iterable[str]) -> list[str]:
+    """Return `tables` and the names of our installed functions, views and triggers. This reads every definition."""
+    with _open_schema(connection) as (cursor, schema):
+        _definitions, owned = _read(cursor, schema, list_app_labels())
+    return [*tables, *(installed.name for installed in owned)]
+
+
+def find_host_dependents(connection: BaseDatabaseWrapper, names: list[str]) -> set[str]:
+    """Return descriptions of the host project's database objects that depend on ours, whose `names` are given.
 
     The objects can be views, foreign keys, functions, row security policies and triggers.
     """
     with _open_schema(connection) as (cursor, schema):
-        _definitions, owned = _read(cursor, schema, list_app_labels())
-        names = [*tables, *(installed.name for installed in owned)]
         cursor.execute(_DEPENDENTS_SQL, {"schema": schema, "names": names})
         return {description for (description,) in cursor.fetchall()}
 

@@ -3,40 +3,42 @@
 `before_migrate` receives the migration plan before it runs, and changes the planned migrations in memory, so that they:
 
 - refuse a database from before the reset of the migrations, or one that already has tables with our names;
-- install the definitions (see `queues.setup.definitions`) in the same transaction as the last migration, and drop them
-  when an app is migrated to zero;
-- wait only briefly for locks, and explain a failure (`GuardedOperations`).
+- run while the workers are paused (see `pausing`);
+- install the definitions (see `definitions`) right after the last migration, and drop them when an app is migrated to
+  zero;
+- wait only briefly for locks, try again, and explain a failure (`GuardedOperations`).
 
 `describe_drift` and `is_migrated` compare the database with the installed code. A migration is identified by an
 `(app_label, name)` pair, as in Django's `MigrationRecorder`.
 """
 
-import pkgutil
-import re
-from collections.abc import Collection, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+import weakref
+from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import ExitStack, nullcontext
+from functools import partial
 from importlib import import_module
-from pathlib import Path
 from typing import Any
 
 from django.apps import apps
 from django.apps.registry import Apps
 from django.conf import settings
 from django.core.management import CommandError
-from django.db import DEFAULT_DB_ALIAS, DatabaseError, OperationalError, connections, router, transaction
+from django.db import DEFAULT_DB_ALIAS, OperationalError, connections, router, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.migrations import Migration, RunPython, SeparateDatabaseAndState
 from django.db.migrations.recorder import MigrationRecorder
 from django.db.migrations.state import ProjectState
 from django.dispatch import Signal
 from psycopg import errors
 
+from queues import schema
+from queues.db import set_lock_timeout
 from queues.routers import CORE_APPS, list_app_labels
-from queues.setup import definitions
+from queues.setup import definitions, locks, pausing
 from queues.workers import schedule
 
-LOCK_TIMEOUT_SECONDS = 5
-DEPENDENTS_ADVICE = "Save the definitions of these objects of yours, and drop them"
+DRIFT_LOCK_SECONDS = 5
 OLD_DATABASE_ADVICE = (
     "Stop the workers, back up the database, and run deploy/upgrade-from-0.6.0.sql with psql. Then migrate again. "
     "See docs/how-to/upgrade.md, which also covers the versions before 0.6.0."
@@ -48,6 +50,9 @@ before_removal = Signal()
 Receivers run in the migration's transaction, before the app's permissions are deleted.
 """
 
+_end_pause: Callable[[], object] | None = None
+"""Ends the pause that `before_migrate` has begun."""
+
 
 def before_migrate(using: str, plan: Sequence[tuple[Migration, bool]], apps: Apps, **_: Any) -> None:
     """Handle `pre_migrate`: check the database, and extend our planned migrations before any of them runs.
@@ -56,7 +61,8 @@ def before_migrate(using: str, plan: Sequence[tuple[Migration, bool]], apps: App
     django.contrib.contenttypes does with its own, so the migration files need no edits.
 
     Raises:
-        CommandError: The database is from version 0.6.0 or earlier, or has conflicting tables.
+        CommandError: The database is from version 0.6.0 or earlier, or has conflicting tables. Or work that is
+            running has not ended in time.
     """
     connection = connections[using]
     reject_old_database(using)
@@ -69,8 +75,51 @@ def before_migrate(using: str, plan: Sequence[tuple[Migration, bool]], apps: App
     # A project can disable migrations, as `pytest --no-migrations` does. Our tables still have to come from them.
     if has_disabled_migrations and is_first_install:
         _create_tables(connection, labels, [migration for migration, _is_backwards in plan])
-    else:
-        _extend_plan(connection, labels, applied, plan, apps)
+        return
+    if using == DEFAULT_DB_ALIAS and any(migration.app_label in labels for migration, _is_backwards in plan):
+        _begin_pause(plan[0][0])
+        applied = _list_applied(using)  # Another `migrate` may have run in the meantime.
+    remaining = []
+    for migration, is_backwards in plan:
+        if ((migration.app_label, migration.name) in applied) == is_backwards or migration.replaces:
+            remaining.append((migration, is_backwards))
+        else:
+            _skip(migration, using)
+    try:
+        _extend_plan(connection, labels, applied, remaining, apps)
+    except BaseException:
+        end_pause()
+        raise
+
+
+def _begin_pause(planned: Migration) -> None:
+    """Pause the workers until `end_pause` is called, or until Django has discarded the migration `planned`.
+
+    No signal says that `migrate` has failed, and a caller of `call_command` may keep running afterwards.
+    """
+    global _end_pause
+    end_pause()
+    stack = ExitStack()
+    stack.enter_context(pausing.pause_work())
+    _end_pause = weakref.finalize(planned, stack.close)
+
+
+def end_pause() -> None:
+    """Let the workers resume, if this process has paused them."""
+    global _end_pause
+    if _end_pause:
+        _end_pause()
+        _end_pause = None
+
+
+def _skip(migration: Migration, using: str) -> None:
+    """Keep a planned migration that another `migrate` has already run from changing the database again."""
+
+    def delete_record(*_: object) -> None:  # Django is about to record the migration a second time.
+        MigrationRecorder(connections[using]).record_unapplied(migration.app_label, migration.name)
+
+    migration.atomic = True
+    migration.operations = [SeparateDatabaseAndState([RunPython(delete_record, RunPython.noop)], migration.operations)]
 
 
 def _extend_plan(
@@ -92,18 +141,19 @@ def _extend_plan(
     for migration in forwards:
         if migration.initial:
             _reject_conflicting_tables(connection, migration.app_label, "Use another database or schema.")
-    if forwards and forwards[-1].atomic:
-        # Install the definitions at the end of our last migration, so that the tables and the functions that use them
-        # change in one transaction. If that migration is not atomic, `update_definitions` installs them afterwards.
+    if forwards:
+        # A later migration of the host project may send messages, so install the definitions before it. They get their
+        # own transactions, so that the locks of our last migration are not held meanwhile.
         planned = {(migration.app_label, migration.name) for migration in forwards}
         migrated = _get_migrated_apps(connection.alias, applied | planned)
-        install = RunPython(lambda *_: definitions.install(connection, migrated))
-        forwards[-1].operations = [*forwards[-1].operations, install]
+        install = partial(definitions.install, connection, migrated)
+        after_commit = RunPython(lambda *_: transaction.on_commit(install, using=connection.alias))
+        forwards[-1].operations = [*forwards[-1].operations, after_commit]
     for migration in reversed(backwards):  # Each call adds an operation that runs before those of earlier calls.
         if migration.initial:  # Unapplying the initial migration takes the app to zero.
             _plan_removal(connection, historical_apps, first=backwards[0], initial=migration)
     for migration, _is_backwards in ours:
-        guard(migration)
+        migration.operations = [GuardedOperations(migration)]
 
 
 def _is_disabled(app_label: str) -> bool:
@@ -213,8 +263,8 @@ def _plan_removal(
 
     def uninstall(*_: Any) -> None:
         # If objects of the host project depend on the tables, refuse now, before the app is half removed.
-        _refuse_to_drop(definitions.find_host_dependents(connection, tables))
-        definitions.uninstall(connection, label)
+        _refuse_to_drop(definitions.find_host_dependents(connection, definitions.list_names(connection, tables)))
+        locks.run_with_retries(connection, f"Removing {label}", partial(definitions.uninstall, connection, label))
 
     def delete(*_: Any) -> None:
         # Django deletes the record only afterwards. Until then, signal receivers would take the app for migrated, and
@@ -243,46 +293,54 @@ def _delete_related_rows(app_label: str) -> None:
 def guard(migration: Migration) -> None:
     """Wrap a migration's operations in `GuardedOperations`, which adds a lock timeout and explains failures.
 
-    A migration that is not atomic, or is already wrapped, is left unchanged.
+    A migration that is already wrapped is left unchanged. So is one that is not atomic, which may be unsafe to repeat.
     """
     if migration.atomic and not any(isinstance(operation, GuardedOperations) for operation in migration.operations):
         migration.operations = [GuardedOperations(migration)]
 
 
 class GuardedOperations(SeparateDatabaseAndState):
-    """Runs the operations of a migration with a lock timeout, and turns a failure into a `CommandError` with advice."""
+    """Runs the operations of a migration with `locks.run_with_retries`, and protects the host project's objects."""
 
     def __init__(self, migration: Migration) -> None:
         # The base class serves only as a container: the same operations change the database and the state.
         super().__init__(migration.operations, migration.operations)
         self.action = f"The migration {migration}"
+        self.is_atomic = migration.atomic
 
     def database_forwards(self, app_label: str, schema_editor: Any, from_state: Any, to_state: Any) -> None:
-        # A schema editor defers some statements, such as the indexes of a new table, until it exits. If Django's editor
-        # has deferred any, Django commits first and records the migration afterwards. An interruption in between would
-        # leave tables without a record. A nested editor runs those statements itself, so Django's editor defers none,
-        # and the record is written in the migration's own transaction.
-        connection = schema_editor.connection
-        with self._run_guarded(connection, from_state), connection.schema_editor() as nested_editor:
-            super().database_forwards(app_label, nested_editor, from_state, to_state)
+        run = partial(super().database_forwards, app_label, from_state=from_state, to_state=to_state)
+        self._run_guarded(schema_editor.connection, from_state, run)
 
     def database_backwards(self, app_label: str, schema_editor: Any, from_state: Any, to_state: Any) -> None:
-        with self._run_guarded(schema_editor.connection, from_state):
-            super().database_backwards(app_label, schema_editor, from_state, to_state)
+        run = partial(super().database_backwards, app_label, from_state=from_state, to_state=to_state)
+        self._run_guarded(schema_editor.connection, from_state, run)
 
-    @contextmanager
-    def _run_guarded(self, connection: BaseDatabaseWrapper, state: ProjectState) -> Iterator[None]:
-        """Run a block with the lock timeout, and raise `CommandError` if the block drops a host project's object.
+    def _run_guarded(
+        self, connection: BaseDatabaseWrapper, state: ProjectState, run: Callable[[BaseDatabaseSchemaEditor], None]
+    ) -> None:
+        """Call `run` until it gets its locks, and raise `CommandError` if it drops a host project's object.
 
         Django drops tables and columns with CASCADE, which would silently drop the views and foreign keys that the host
         project has built on them.
         """
-        tables = _list_tables(state, list_app_labels())
-        with _with_lock_timeout_and_advice(connection, self.action):
-            dependents = definitions.find_host_dependents(connection, tables)
-            yield
-            if dependents:  # Any that are missing now were dropped by the block.
-                _refuse_to_drop(dependents - definitions.find_host_dependents(connection, tables))
+
+        def attempt() -> None:
+            names = definitions.list_names(connection, _list_tables(state, list_app_labels()))
+            dependents = definitions.find_host_dependents(connection, names)
+            # A schema editor defers some statements, such as the indexes of a new table, until it exits. If Django's
+            # editor has deferred any, Django commits first and records the migration afterwards. An interruption in
+            # between would leave tables without a record. A nested editor runs those statements itself.
+            with connection.schema_editor(atomic=self.is_atomic) as editor:
+                run(editor)
+            if dependents:  # Any that are missing now have just been dropped.
+                _refuse_to_drop(dependents - definitions.find_host_dependents(connection, names))
+
+        try:
+            locks.run_with_retries(connection, self.action, attempt, is_atomic=self.is_atomic)
+        except BaseException:
+            end_pause()
+            raise
 
 
 def _list_tables(state: ProjectState, app_labels: Collection[str]) -> list[str]:
@@ -296,56 +354,26 @@ def _list_tables(state: ProjectState, app_labels: Collection[str]) -> list[str]:
 def _refuse_to_drop(objects: Collection[str]) -> None:
     if objects:
         problem = f"The migration was rolled back, because it would drop {_join(objects, limit=50)}."
-        raise CommandError(f"{problem}\n{DEPENDENTS_ADVICE}. Then migrate again.")
-
-
-@contextmanager
-def _with_lock_timeout_and_advice(connection: BaseDatabaseWrapper, action: str) -> Iterator[None]:
-    """Run a block with a lock timeout, and turn a database error into a `CommandError` that says what to do.
-
-    The timeout matters because other queries on a table queue up behind a statement that waits for its lock. The caller
-    must be in a transaction. `action` starts the error message, as in "The migration X failed".
-    """
-    try:
-        _limit_lock_waits(connection)
-        yield
-    except DatabaseError as error:
-        match error.__cause__:
-            case errors.LockNotAvailable() | errors.DeadlockDetected():
-                advice = "Stop the workers, or look for a long transaction in pg_stat_activity"
-            case errors.InsufficientPrivilege():
-                # PostgreSQL has one error code for a role that is not the owner and for an owner without a privilege.
-                advice = (
-                    "Connect as the role that owns the tables. If you already do, grant that role the missing "
-                    "privilege, such as CREATE on the schema"
-                )
-            case errors.QueryCanceled():
-                advice = "Raise statement_timeout"
-            case errors.DependentObjectsStillExist():
-                advice = DEPENDENTS_ADVICE
-            case _:
-                advice = "Fix the cause"
-        problem = re.sub(r"\nHINT: .*", "", str(error).strip())  # PostgreSQL would suggest CASCADE.
-        raise CommandError(f"{action} failed and was rolled back: {problem}\n{advice}. Then migrate again.") from error
-
-
-def _limit_lock_waits(connection: BaseDatabaseWrapper) -> None:
-    with connection.cursor() as cursor:
-        cursor.execute(f"SET LOCAL lock_timeout = '{LOCK_TIMEOUT_SECONDS}s'")  # LOCAL is safe with PgBouncer.
+        raise CommandError(f"{problem}\n{locks.DEPENDENTS_ADVICE}. Then migrate again.")
 
 
 def update_definitions(using: str) -> None:
     """Bring the SQL functions, views and triggers of the fully migrated apps up to date.
 
-    A new version can change the `.sql` files without having a migration, so this runs after every `migrate`.
+    They can differ although no migration was planned: after an interrupted `migrate`, a rollback or a manual edit.
     """
     connection = connections[using]
     if connection.vendor != "postgresql":
         return
-    migrated = _get_migrated_apps(using, _list_applied(using))
-    if migrated:
-        with transaction.atomic(using=using), _with_lock_timeout_and_advice(connection, "Replacing the SQL functions"):
-            definitions.install(connection, migrated)
+
+    def find_drift() -> list[str]:
+        migrated = _get_migrated_apps(using, _list_applied(using))
+        return definitions.find_drift(connection, migrated) if migrated else []
+
+    if locks.run_with_retries(connection, "Comparing the SQL functions", find_drift):
+        with pausing.pause_work() if using == DEFAULT_DB_ALIAS and not _end_pause else nullcontext():
+            # List the apps again, because a later release may have migrated them while this process waited.
+            definitions.install(connection, _get_migrated_apps(using, _list_applied(using)))
 
 
 def describe_drift() -> str | None:
@@ -360,7 +388,7 @@ def describe_drift() -> str | None:
         return f"These migrations are not applied: {_join(map('.'.join, pending))}"
     try:
         with transaction.atomic():
-            _limit_lock_waits(connection)
+            set_lock_timeout(DRIFT_LOCK_SECONDS)
             names = definitions.find_drift(connection, labels)
     except OperationalError as error:
         if not isinstance(error.__cause__, errors.LockNotAvailable):
@@ -425,7 +453,4 @@ def _import_migration(app_label: str, name: str) -> Any:
 
 def _list_migrations(app_label: str) -> set[tuple[str, str]]:
     """Return the `(app_label, name)` of each migration file that the installed app has."""
-    # Django's MigrationLoader would import every migration of the host project. That is too slow, because this function
-    # also runs after each of the project's transactional tests.
-    directory = Path(apps.get_app_config(app_label).path, "migrations")
-    return {(app_label, module.name) for module in pkgutil.iter_modules([str(directory)])}
+    return {(app_label, name) for name in schema.list_migrations(app_label)}

@@ -6,6 +6,8 @@ They do their work in the command's own process, so they need no Celery worker.
 from concurrent.futures import wait
 from typing import Any
 
+from django.core.management import CommandError
+
 from deadletters.audit import log
 from deadletters.base import permissions
 from deadletters.connectors.registry import get_connectors
@@ -16,6 +18,7 @@ from deadletters.management.subcommands.import_letters import import_and_report
 from deadletters.management.subcommands.options import add_comment_option
 from deadletters.models import ConnectorState
 from deadletters.recovery import restores
+from queues import schema
 from queues.maintenance import job_runner
 from queues.management.interrupts import explain_interrupt
 from queues.workers.connections import MAX_RUN_SECONDS
@@ -128,6 +131,8 @@ def handle_run_scheduled(context: Context) -> int:
     """Run each periodic job once, and print its result. Jobs that are disabled or running elsewhere are skipped."""
     for permission in (permissions.RECOVER, permissions.TRIAGE, permissions.PURGE):
         log.authorize(context.user, permission)
+    if not schema.may_work():
+        raise CommandError("No job was run, because `migrate` is running or the database is of another version.")
     # A process that has crashed may still hold the lease on a job. Wait until such leases have expired.
     job_runner.wait_for_takeover()
     # `everything` also starts the jobs that are not due yet. `runs` has a future for each job, by name.

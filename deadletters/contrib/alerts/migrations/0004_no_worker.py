@@ -4,6 +4,7 @@ from django.db import migrations, models
 class Migration(migrations.Migration):
     dependencies = [
         ("deadletters_alerts", "0003_schedule_missed"),
+        ("queues", "0005_identity"),
     ]
 
     operations = [

@@ -7,7 +7,7 @@ from django.db import connection
 from django.db.migrations.recorder import MigrationRecorder
 
 from queues.routers import list_app_labels
-from queues.setup import definitions, migrating
+from queues.setup import definitions, locks, migrating
 from queues.sql import render_definitions
 from tests.support.locking import lock_table, open_connection
 
@@ -127,7 +127,7 @@ def test_another_major_version_may_print_a_view_differently(client, sql):
 
 
 def test_check_gives_up_waiting_for_a_lock(client, monkeypatch):
-    monkeypatch.setattr(migrating, "LOCK_TIMEOUT_SECONDS", 0.05)
+    monkeypatch.setattr(migrating, "DRIFT_LOCK_SECONDS", 0.05)
     with lock_table("wh_inbox"):
         assert "locked" in get_drift(client)
 
@@ -169,7 +169,7 @@ def test_failed_replacement_changes_nothing(deploy, sql, old, new, cause):
 
 @pytest.mark.slow
 def test_function_bodies_are_replaced_beside_a_writer_but_triggers_time_out(sql, monkeypatch):
-    monkeypatch.setattr(migrating, "LOCK_TIMEOUT_SECONDS", 0.05)
+    monkeypatch.setattr(locks, "PATIENCE_SECONDS", 0)
     with open_connection() as worker:
         worker.execute("LOCK wh_inbox, wh_streams, wh_dead_letters, deadletters_occurrences IN ROW EXCLUSIVE MODE")
         worker.execute("SELECT FROM queues_claimed_wh_inbox, deadletters_group_totals, queues_source_counters()")

@@ -1,0 +1,86 @@
+"""Tell whether the database has the schema of the running code, so that an upgrade need not stop every process.
+
+Every release that changes SQL has a new migration, so Django's record of the migrations identifies the schema. The
+conditions are SQL without parameters, which a caller can add to a query that it makes anyway.
+
+A release runs these queries on the schema of the next release. So they may use only what every release keeps.
+"""
+
+# ruff: noqa: S608 - the SQL contains only quoted names of apps and migrations.
+
+import pkgutil
+from functools import cache
+from pathlib import Path
+
+from django.apps import apps
+from psycopg.sql import quote
+
+from queues.db import fetch_value
+from queues.routers import list_app_labels
+
+MIGRATE_LOCK = 0x7175_6575_6573_6D67
+"""The key of the advisory lock that `migrate` holds while it changes our schema. It is "queuesmg" in ASCII."""
+
+
+@cache  # An upgrade in place replaces the files, but not the code that is running.
+def list_migrations(app_label: str) -> frozenset[str]:
+    """Return the names of an installed app's migrations."""
+    # Django's MigrationLoader would import every migration of the host project, which is too slow.
+    directory = Path(apps.get_app_config(app_label).path, "migrations")
+    return frozenset(module.name for module in pkgutil.iter_modules([str(directory)]))
+
+
+def get_version() -> str:
+    """Return the name of the latest migration of `queues`. A later release has a name that sorts after it."""
+    return max(list_migrations("queues"))
+
+
+@cache
+def _build_arrays(app_labels: tuple[str, ...]) -> tuple[str, str]:
+    """Return two SQL arrays: the apps' migrations that the database has applied, and those that this code has."""
+    known = [f"{label}.{name}" for label in app_labels for name in sorted(list_migrations(label))]
+    applied = f"ARRAY(SELECT app || '.' || name FROM django_migrations WHERE app = ANY ({quote(list(app_labels))}))"
+    return applied, f"{quote(known)}::text[]"
+
+
+def build_newer_condition() -> str:
+    """Return an SQL condition that is true if a later release has changed the schema.
+
+    After that release's migrations have been reversed, its SQL functions remain until this release's `migrate` has run.
+    The body of the function `queues_get_version` shows whose they are.
+    """
+    applied, known = _build_arrays(tuple(list_app_labels()))
+    return f"""(NOT {applied} <@ {known} OR EXISTS (
+        SELECT FROM pg_proc WHERE oid = to_regproc('queues_get_version')
+           AND split_part(prosrc, '''', 2) COLLATE "C" > {quote(get_version())}))"""
+
+
+def is_newer() -> bool:
+    """Return True if a later release has changed the schema, so that this process must be replaced."""
+    return bool(fetch_value(f"SELECT {build_newer_condition()}"))
+
+
+def _build_current_condition() -> str:
+    applied, known = _build_arrays(tuple(list_app_labels()))
+    return (
+        f"(SELECT applied <@ known AND applied @> known FROM (SELECT {applied}, {known} OFFSET 0) m (applied, known))"
+    )
+
+
+def is_current() -> bool:
+    """Return True if the database has exactly the migrations of this code."""
+    return bool(fetch_value(f"SELECT {_build_current_condition()}"))
+
+
+def build_work_condition() -> str:
+    """Return an SQL condition that is true if work may start: the schema is current, and no `migrate` is changing it.
+
+    The condition shares MIGRATE_LOCK until its transaction ends. So once `migrate` has that lock, it sees every lease
+    that was taken under this condition. As a subquery, the condition is evaluated once, before the rest of the query.
+    """
+    return f"(SELECT pg_try_advisory_xact_lock_shared({MIGRATE_LOCK}) AND {_build_current_condition()})"
+
+
+def may_work() -> bool:
+    """Return the value of `build_work_condition`."""
+    return bool(fetch_value(f"SELECT {build_work_condition()}"))
