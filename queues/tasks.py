@@ -12,6 +12,7 @@ would probably find nothing to do: it skips the work, and requests one task for 
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial, wraps
 from typing import Any
 from uuid import NAMESPACE_URL, uuid5
@@ -26,7 +27,7 @@ from celery.signals import (
     worker_ready,
     worker_shutdown,
 )
-from django.db import Error, close_old_connections
+from django.db import Error, OperationalError, close_old_connections
 from django.db.models import Exists, Q
 
 from deadletters.common.failures.tracebacks import format_summary
@@ -54,25 +55,32 @@ from queues.models import CounterDelta
 from queues.perspectives import subscriptions
 from queues.setup import readiness
 from queues.store import counters, partitions, scheduled_runs
-from queues.workers import heartbeat, schedule, shared_state, wakeups
+from queues.workers import heartbeat, outdated, schedule, shared_state, wakeups
 from queues.workers.connections import connect_for_short_queries
 
 log = get_logger(__name__)
 
 TIME_LIMIT = 7 * 24 * 3600
 """One week, so that the project's Celery time limits never apply. Handlers and periodic jobs have their own limits."""
+STAND_DOWN_SECONDS = 1
+"""How often the main process of a worker looks whether one of its processes has met another schema."""
 SEND_RETRY_DELAY_SECONDS = 10
 SEND_RETRY_FOR_SECONDS = 600
 
 
 def queues_task(*, name: str) -> Callable[[Callable[..., None]], Any]:
-    """Return a decorator that registers a Celery task, which a worker skips until the database is ready."""
+    """Return a decorator that registers a Celery task, which a worker skips while the database is not ready."""
 
     def register(function: Callable[..., None]) -> Any:
         @wraps(function)
         def run_if_ready(*args: Any, **kwargs: Any) -> None:
-            if not shared_state.current.is_waiting.value:
+            if shared_state.current.is_waiting.value:
+                return
+            try:
                 function(*args, **kwargs)
+            except Exception as error:
+                if not _is_due_to_upgrade(error):
+                    raise
 
         return shared_task(
             name=name,
@@ -85,6 +93,14 @@ def queues_task(*, name: str) -> Callable[[Callable[..., None]], Any]:
         )(run_if_ready)
 
     return register
+
+
+def _is_due_to_upgrade(error: Exception) -> bool:
+    """If the schema has changed under a task that has raised `error`, stand down and return True."""
+    if not isinstance(error, OperationalError):  # In an outage, a further query would only add to the wait.
+        with suppress(Error), connect_for_short_queries():
+            return outdated.stand_down_if_changed()
+    return False
 
 
 @queues_task(name=wakeups.DRAIN_TASK)
@@ -208,14 +224,21 @@ def start_main_process_threads(**_: Any) -> None:
         return
     worker.share_queues()  # A receiver of `celeryd_after_setup` may have changed them.
     is_waiting = shared_state.current.is_waiting
+    report_outdated = partial(worker.beat, is_outdated=True)
 
     def start() -> None:
-        if is_waiting.value and not readiness.wait_until_ready(worker.stopping):
+        if is_waiting.value and not readiness.wait_until_ready(worker.stopping, report_outdated=report_outdated):
             return
-        worker.start()
         is_waiting.value = False
+        worker.start()
+        job_runner.start_thread(stand_down_during_upgrades)
         main_process.start_watching(worker.get_queues())
         create_partitions()
+
+    def stand_down_during_upgrades() -> None:
+        while not worker.stopping.wait(STAND_DOWN_SECONDS):
+            if is_waiting.value and readiness.wait_until_ready(worker.stopping, report_outdated=report_outdated):
+                is_waiting.value = False
 
     job_runner.start_thread(start)
 

@@ -10,6 +10,7 @@ from django.urls import reverse
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_safe
 
+from queues import schema
 from queues.setup.migrating import describe_drift
 
 
@@ -27,13 +28,16 @@ def healthz(_request: HttpRequest) -> JsonResponse:
 @never_cache
 @require_safe
 def readyz(_request: HttpRequest) -> JsonResponse:
-    """Return 200 if the database is reachable and its schema matches the code. Otherwise return 503.
+    """Return 200 if the database is reachable and its schema matches the code, or is newer. Otherwise return 503.
 
     In a 503 response, the JSON key `missing` names the problem: "database", "migrations" or "definitions" (SQL
     functions, views and triggers).
     """
     try:
         executor = MigrationExecutor(connection)
+        if executor.loader.applied_migrations and schema.is_newer():
+            # Otherwise a load balancer would drop every web server of the previous release as soon as `migrate` starts.
+            return JsonResponse({"status": "outdated"})
         if executor.migration_plan(executor.loader.graph.leaf_nodes()):
             missing = ["migrations"]
         else:

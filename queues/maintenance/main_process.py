@@ -18,7 +18,7 @@ from queues.conf import conf
 from queues.drainer.crash_recovery import recover_crashed_drains
 from queues.logs import get_logger
 from queues.maintenance import beat_watch, due_messages, job_runner, poller
-from queues.workers import capacity, heartbeat, schedule, shutdown, wakeups
+from queues.workers import capacity, heartbeat, schedule, shared_state, shutdown, wakeups
 from queues.workers.connections import MAIN_PROCESS_FALLBACK_SECONDS, connect_for_short_queries
 from queues.workers.targets import list_targets
 
@@ -48,9 +48,13 @@ def start_watching(celery_queues: Collection[str]) -> None:
 def _watch(targets: Collection[str], *, receives_ticks: bool) -> None:
     """Do the thread's duties once per poll interval, until the worker shuts down. Errors are only logged."""
     is_starting = True
+    repeat_at = time.monotonic()
     check_beat_at = time.monotonic() + BEAT_CHECK_SECONDS
     while not shutdown.is_requested():
+        time.sleep(max(repeat_at - time.monotonic(), 0))
         repeat_at = time.monotonic() + conf().poll_interval_seconds
+        if shared_state.current.is_waiting.value or shutdown.is_requested():
+            continue
         maybe_due = targets
         with poller.log_failure(), _connect():
             if is_starting:
@@ -65,7 +69,6 @@ def _watch(targets: Collection[str], *, receives_ticks: bool) -> None:
                     check_beat_at = time.monotonic() + BEAT_CHECK_SECONDS
         with poller.log_failure():
             _wake_if_idle(maybe_due)
-        time.sleep(max(repeat_at - time.monotonic(), 0))
 
 
 def _wake_if_idle(targets: Collection[str]) -> None:

@@ -21,7 +21,7 @@ from queues.conf import conf
 from queues.drainer.threads import get_threads
 from queues.logs import get_logger
 from queues.maintenance import due_messages, job_runner, periodic, redundant_wakeups
-from queues.workers import schedule, shared_state, shutdown
+from queues.workers import outdated, schedule, shared_state, shutdown
 from queues.workers.connections import connect_for_short_queries
 from queues.workers.targets import get_source, list_celery_queues, list_targets
 
@@ -140,6 +140,8 @@ def _poll(
     due_targets: set[str] = set()
     with log_failure():
         with connect_for_short_queries():
+            if outdated.stand_down_if_changed():
+                return due_targets
             with log_failure():  # The periodic jobs must still run, because one of them may report the stalled queues.
                 due_targets = due_messages.wake_due_targets(set(list_targets()).difference(draining))
             due_jobs = periodic.find_due(celery_queues, beside_handlers=bool(draining))

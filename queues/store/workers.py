@@ -36,7 +36,9 @@ ON CONFLICT (instance_id) DO UPDATE
 """
 
 
-def save_heartbeat(instance_id: UUID, metadata: Mapping[str, Any], running: RunningMessage | None = None) -> None:
+def save_heartbeat(
+    instance_id: UUID, metadata: Mapping[str, Any], running: RunningMessage | None = None, *, is_outdated: bool = False
+) -> None:
     """Create or update a process's row. `queues.workers.heartbeat` documents the metadata."""
     message = None
     seconds = 0.0
@@ -44,6 +46,7 @@ def save_heartbeat(instance_id: UUID, metadata: Mapping[str, Any], running: Runn
         message = json.dumps({"id": str(running.message_id), "type": running.message_type, "attempt": running.attempt})
         seconds = running.seconds
     metadata = {**metadata, "generation": conf().generation, "is_stopped": False, CAPABILITY: True}
+    metadata["is_outdated"] = is_outdated
     process = [instance_id, conf().service, socket.gethostname()[:200], os.getpid()]
     execute(_SAVE_HEARTBEAT, [*process, json.dumps(metadata), message, seconds])
 

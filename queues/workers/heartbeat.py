@@ -11,6 +11,7 @@ Here, `beat` means "save a heartbeat". It is unrelated to Celery beat. `save_hea
 - `generation`: the deployed build.
 - `message`: a message that has been running for over a second (`id`, `type`, `attempt`, `started_at`), or null.
 - `is_stopped`: whether the process is known to have exited.
+- `is_outdated`: whether it has stood down, because a later release has migrated the database.
 
 Other systems write rows too, so a reader must allow for missing keys, and for a `metadata` of NULL.
 """
@@ -39,7 +40,7 @@ from queues.logs import get_logger
 from queues.models import ServiceInstance
 from queues.store import workers
 from queues.store.workers import Build, RunningMessage
-from queues.workers import shared_state, targets
+from queues.workers import outdated, shared_state, targets
 from queues.workers.connections import MAIN_PROCESS_FALLBACK_SECONDS, connect_for_short_queries
 
 log = get_logger(__name__)
@@ -106,6 +107,8 @@ class CeleryWorker(threading.Thread):
         while not self.stopping.wait(wait_seconds):
             wait_seconds = conf().instance_timeout_seconds / 3  # One missed heartbeat must not cause a timeout.
             self.share_queues()  # `celery control add_consumer` may have changed them.
+            if shared_state.current.is_waiting.value:
+                continue
             try:
                 with connect_for_short_queries(fallback_seconds=MAIN_PROCESS_FALLBACK_SECONDS):
                     self.beat()
@@ -140,22 +143,28 @@ class CeleryWorker(threading.Thread):
         """Tell the pool processes which Celery queues this worker consumes now."""
         shared_state.current.set_celery_queues(self.controller.app.amqp.queues.consume_from)
 
-    def beat(self) -> None:
-        """Save a heartbeat for this Celery worker. A worker that consumes none of our Celery queues saves nothing."""
+    def beat(self, *, is_outdated: bool = False) -> None:
+        """Save a heartbeat for this Celery worker. A worker that consumes none of our Celery queues saves nothing.
+
+        An outdated worker reports no queues, because it serves none. It does report its handlers, so that their
+        messages wait for its replacement instead of counting as unhandled.
+        """
         if not (queues := self.get_queues()):
+            return
+        if not is_outdated and outdated.stand_down_if_changed():
             return
         drains = bool(targets.list_targets(queues))
         handlers = _describe_handlers() if drains else HandlerMetadata()
         metadata: CeleryWorkerMetadata = {
             **handlers,
             "name": self.controller.hostname,
-            "celery_queues": sorted(queues),
+            "celery_queues": [] if is_outdated else sorted(queues),
             "consumed_queues": sorted(self.controller.app.amqp.queues.consume_from),
-            "drains": drains,
+            "drains": drains and not is_outdated,
             "is_busy": self.is_busy,
             "has_broker": self.controller.consumer.connection is not None,
         }
-        workers.save_heartbeat(self.id, metadata)
+        workers.save_heartbeat(self.id, metadata, is_outdated=is_outdated)
 
 
 @worker_init.connect  # type: ignore[untyped-decorator]
@@ -195,6 +204,12 @@ def beat(
     if worker_id := shared_state.current.worker_id:
         metadata["worker"] = str(worker_id)
     workers.save_heartbeat(get_instance_id(), {**_describe_handlers(), **metadata}, running)
+
+
+def report_outdated() -> None:
+    """Save a heartbeat for a `queues drain` command that has stood down. See `CeleryWorker.beat`."""
+    metadata = {**_describe_handlers(), **ProcessMetadata(draining=None, sources=[])}
+    workers.save_heartbeat(get_instance_id(), metadata, is_outdated=True)
 
 
 def report_exit() -> None:
@@ -250,8 +265,9 @@ def get_live_builds() -> Sequence[Build]:
     ordered by service and name.
     """
     since = Now() - timedelta(seconds=conf().instance_timeout_seconds)
-    # Exclude only the rows that say `drains: false`. A process's row has no such key, and `metadata` can be NULL.
-    drains = Q(metadata__isnull=True) | ~Q(metadata__contains={"drains": False})
+    # Exclude only the rows that say so. A process's row has no key `drains`, and `metadata` can be NULL.
+    is_idle = Q(metadata__contains={"drains": False}) | Q(metadata__contains={"is_outdated": True})
+    drains = Q(metadata__isnull=True) | ~is_idle
     instances: Any = ServiceInstance.objects.filter(drains, last_heartbeat_at__gt=since)
     types: defaultdict[tuple[str, str | None], set[str]] = defaultdict(set)
     perspectives: defaultdict[tuple[str, str | None], set[str]] = defaultdict(set)

@@ -32,7 +32,7 @@ class WorkerState:
     is_consuming: Mapping[str, c_bool] = field(default_factory=dict)
     """For each of our Celery queues, whether the worker consumes it."""
     is_waiting: c_bool = field(default_factory=c_bool)
-    """True while the main process waits until the database is ready."""
+    """True while the database is not ready for this worker. Any process may set it, and the main process clears it."""
     is_stopping: c_bool = field(default_factory=c_bool)
     sigterm_at: c_double = field(default_factory=c_double)
     """The `time.monotonic()` value at which the main process last started a warm shutdown because of SIGTERM."""

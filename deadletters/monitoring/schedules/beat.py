@@ -6,11 +6,13 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from celery.beat import Service
+from django.db import OperationalError
 
 from deadletters.client.hooks import beat as hooks
 from deadletters.common.scheduled_runs import EventBuffer, RunEvent
 from deadletters.lifecycle import schedules
 from deadletters.monitoring.schedules import entries
+from queues import schema
 from queues.logs import get_logger
 from queues.maintenance import job_runner
 from queues.setup import readiness
@@ -74,6 +76,8 @@ class BeatRecorder:
 
     def store(self) -> None:
         with connect_for_short_queries():
+            if not schema.is_current():
+                raise OperationalError("The database has been migrated.")
             try:
                 if time.monotonic() >= self.report_at:
                     disabled = set(self.list_disabled())

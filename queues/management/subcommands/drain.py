@@ -10,11 +10,12 @@ from typing import Any
 from django.core.management.base import BaseCommand, CommandError
 from django.db import Error, connection
 
+from queues import schema
 from queues.conf import conf
 from queues.core.outcomes import OutcomeKind
 from queues.core.sources import SHORT_NAMES
 from queues.drainer import drain
-from queues.drainer.threads import close_threads
+from queues.drainer.threads import close_threads, get_threads
 from queues.logs import get_logger
 from queues.setup import readiness
 from queues.store import partitions
@@ -54,7 +55,7 @@ class Command(BaseCommand):
         previous_handlers = {number: signal.signal(number, request_stop) for number in STOP_SIGNALS}
         try:
             if not options["until_empty"]:
-                readiness.wait_until_ready(stop)
+                readiness.wait_until_ready(stop, report_outdated=heartbeat.report_outdated)
             counts = drain_until_stopped(
                 sources, stop, poll_seconds=conf().poll_interval_seconds, until_empty=options["until_empty"]
             )
@@ -76,7 +77,7 @@ class Command(BaseCommand):
 def drain_until_stopped(
     sources: Sequence[str], stop: threading.Event, *, poll_seconds: float, until_empty: bool = False
 ) -> dict[str, Counter[OutcomeKind]]:
-    """Process due messages until `stop` is set. After a database error, wait and try again.
+    """Process due messages until `stop` is set. Wait while the database is unavailable or has another schema.
 
     Args:
         sources: The tables to drain: those of the inbox, the outbox or the perspectives.
@@ -100,6 +101,9 @@ def drain_until_stopped(
                     )
                     is_prepared = True
                     connection.close()  # The drainer's threads have their own connections.
+                if not until_empty and not get_threads().call_on_drain_loop(schema.is_current):
+                    readiness.wait_until_ready(stop, report_outdated=heartbeat.report_outdated)
+                    continue
                 report = drain(*sources, should_stop=stop.is_set)
             except Error as error:
                 if until_empty:
