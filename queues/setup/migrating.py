@@ -232,7 +232,7 @@ def reject_newer_database() -> None:
     if unknown:
         raise CommandError(
             f"The database was migrated by a newer version of Deadletters ({_join(map('.'.join, unknown))}). "
-            "Nothing was changed. Install that version, or restore a backup from before the upgrade."
+            "Nothing was changed. Install that version, or use it to roll back (see docs/how-to/upgrade.md)."
         )
 
 

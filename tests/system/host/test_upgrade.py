@@ -375,6 +375,7 @@ def test_migrate_creates_the_rows_that_an_interrupted_migrate_did_not(host):
 
 def test_failed_migration_is_rolled_back_and_can_be_repeated(host):
     add_later_migration(host, 'RunSQL("ALTER TABLE deadletters_notes ADD priority int")')
+    host.append("later/migrations/9000_later.py", "from queues.setup import locks; locks.PATIENCE_SECONDS = 1")
     schema = dump_schema(host.database)
     with psycopg.connect(get_conninfo(host.database)) as worker:
         worker.execute("LOCK deadletters_notes IN ROW EXCLUSIVE MODE")

@@ -189,7 +189,7 @@ def test_function_bodies_are_replaced_beside_a_writer_but_triggers_time_out(sql,
             migrate()
 
 
-def test_older_code_does_not_downgrade_a_newer_database(deploy, client, sql):
+def test_older_code_does_not_downgrade_a_newer_database(deploy, sql):
     deploy(FIRST_VERSION)
     migrate()
     MigrationRecorder(connection).record_applied("queues", "9999_newer")
@@ -199,7 +199,7 @@ def test_older_code_does_not_downgrade_a_newer_database(deploy, client, sql):
     call_command("migrate", verbosity=0)
 
     assert sql(OBJECTS_SQL) == before
-    assert "9999_newer" in get_drift(client)
+    assert "9999_newer" in migrating.describe_drift()
 
 
 def test_other_statements_are_rejected():
