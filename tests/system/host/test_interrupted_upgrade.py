@@ -62,7 +62,7 @@ def read_output(host):
 def assert_is_migrated(host):
     assert host.evaluate("from queues.setup.migrating import describe_drift; result = describe_drift()") is None
     assert host.query("SELECT indexrelid::regclass FROM pg_index WHERE NOT indisvalid") == []
-    assert len(host.query(r"SELECT FROM pg_class WHERE relname ~ 'letters_(refingerprint|by_schedule)$'")) == 2
+    assert len(host.query(r"SELECT 1 FROM pg_class WHERE relname ~ 'letters_(refingerprint|by_schedule)$'")) == 2
     assert host.query("SELECT app, name FROM django_migrations GROUP BY 1, 2 HAVING count(*) > 1") == []
 
 
@@ -91,7 +91,7 @@ def test_two_migrates_behind_a_pooler_both_succeed_after_a_slow_request(previous
         slow_request.execute("LOCK deadletters_notes IN ROW EXCLUSIVE MODE")
         processes = [host.start("manage", "migrate") for _ in range(2)]
         eventually(lambda: "migrate_waits_for_lock" in read_output(host), "one waits for the request")
-        is_second_waiting = "SELECT FROM pg_locks WHERE locktype = 'advisory' AND NOT granted"
+        is_second_waiting = "SELECT 1 FROM pg_locks WHERE locktype = 'advisory' AND NOT granted"
         eventually(lambda: host.query(is_second_waiting), "the other waits for the first")
         host.query(f"SET lock_timeout = '5s'; SELECT FROM deadletters_notes; {SEND}")
         slow_request.commit()
