@@ -44,8 +44,8 @@ class FailuresMixin(_Admin):
     """A `ModelAdmin` mixin that shows how many unresolved dead letters and retrying messages each object has.
 
     The counts appear in the last column of the change list, and at the top of the change form. Users who may not view
-    the dashboard do not see them. If the query takes longer than SECTION_TIMEOUT_SECONDS, the page says that the counts
-    are unknown.
+    the dashboard do not see them. If the query takes longer than SECTION_TIMEOUT_SECONDS, or a later release has
+    migrated the database, the page says that the counts are unknown.
 
     List the mixin before `ModelAdmin` in the base classes. The two attributes below must match the type and ID that
     your handlers pass to `Subject`, as in `Subject("order", order.pk)`.
@@ -158,7 +158,7 @@ def _build_column(
     @cache
     def load_counts() -> Mapping[str, Unfinished]:
         ids = [subject_id for subject_id in map(get_id, list_objects()) if subject_id is not None]
-        section = load_section("failures of objects", lambda: _read_counts(subject_type, ids))
+        section = load_section("failures of objects", lambda: _read_counts(subject_type, ids), check_schema=True)
         return section.value or {}
 
     @admin.display(description=_("Failures"))

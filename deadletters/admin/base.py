@@ -36,7 +36,7 @@ from deadletters.base import permissions
 from deadletters.base.exceptions import StaleChange, UnreadableBody
 from deadletters.base.fields import remove_maxlength
 from deadletters.base.requests import FORM_TYPES, check_body
-from deadletters.base.source_permissions import explain_refusal, get_allowed_sources
+from deadletters.base.source_permissions import explain_refusal, get_allowed_sources, has_permission, preload_limits
 from queues.admin import base as queues_admin
 from queues.admin.changelist import COUNT_CAP
 from queues.masking.text import mask_text
@@ -70,6 +70,16 @@ def _guard(view: Callable[..., Any]) -> Callable[..., Any]:
             raise
 
     return wrapper
+
+
+def _can_read_limits(request: HttpRequest) -> bool:
+    """Return False if an upgrade has changed the table of source limits.
+
+    The host project's own admin pages list our models with their permissions, and must not fail because of that.
+    """
+    if not hasattr(request, "deadletters_can_read_limits"):
+        request.deadletters_can_read_limits = preload_limits(request.user)  # type: ignore[attr-defined]
+    return request.deadletters_can_read_limits  # type: ignore[attr-defined,no-any-return]
 
 
 MAX_OWNERS = 5_000
@@ -126,6 +136,8 @@ class ReadOnlyAdmin(queues_admin.ReadOnlyAdmin):
         If `obj` is None, having the permissions for at least one source is enough. The view permission is always
         required too, because a change form shows the row's data.
         """
+        if not all(has_permission(request.user, name) for name in needed) or not _can_read_limits(request):
+            return False
         allowed = get_allowed_sources(request.user, permissions.VIEW, *needed)
         if allowed.is_all:
             return True

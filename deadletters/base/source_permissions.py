@@ -18,7 +18,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from django.contrib.auth import get_backends
+from django.contrib.auth.models import AbstractBaseUser, AnonymousUser
 from django.core.exceptions import PermissionDenied
+from django.db import DatabaseError, transaction
 from django.db.models import Q, QuerySet
 from django.utils.translation import gettext as _
 
@@ -26,6 +28,7 @@ from deadletters.base.permissions import IMPLIED_BY, VIEW, VIEW_QUEUES
 from deadletters.models import DeadLetter, SourceLimit
 from queues.core.sources import BROKER, INBOX, SHORT_NAMES
 from queues.masking.text import mask_and_truncate
+from queues.upgrading import is_caused_by_upgrade
 
 MAX_LISTED_SOURCES = 10
 SAMPLE_SIZE = 100
@@ -88,6 +91,21 @@ def get_allowed_sources(user: Any, *permissions: str) -> AllowedSources:
         if all(name in limited for name in grants):
             limits.append(frozenset(source for name in grants for source in limited[name]))
     return AllowedSources(frozenset.intersection(*limits) if limits else None)
+
+
+def preload_limits(user: AbstractBaseUser | AnonymousUser) -> bool:
+    """Cache a user's source limits. Return False if an upgrade has changed their table.
+
+    An enclosing transaction stays usable.
+    """
+    try:
+        with transaction.atomic():
+            _get_limits(user)
+    except DatabaseError as error:
+        if not is_caused_by_upgrade(error):
+            raise
+        return False
+    return True
 
 
 def combine_sources(first: list[str] | None, second: list[str] | None) -> list[str] | None:

@@ -7,6 +7,9 @@ from typing import NamedTuple, Self
 from django.db import connection, transaction
 from psycopg.errors import LockNotAvailable, QueryCanceled
 
+from queues import schema
+from queues.upgrading import SchemaIsNewer
+
 # set_config(..., true) is SET LOCAL with bound parameters. The first three columns are the previous values.
 _SWAP_SETTINGS = """
 SELECT current_setting('statement_timeout'), current_setting('lock_timeout'), current_setting('jit'),
@@ -31,15 +34,19 @@ class Limits(NamedTuple):
         limit = f"{max(round(seconds * 1000), 1)}ms"  # 0 would disable the limit
         return cls(limit, limit, "off")
 
-    def apply(self) -> Limits:
-        """Set these values until the transaction ends, and return the previous values."""
+    def apply(self, *, check_schema: bool = False) -> Limits:
+        """Set these values until the transaction ends, and return the previous values. See `statement_timeout`."""
+        newer_condition = schema.build_newer_condition() if check_schema else "false"
         with connection.cursor() as cursor:
-            cursor.execute(_SWAP_SETTINGS, [*self])
-            return Limits(*cursor.fetchone()[:3])
+            cursor.execute(f"{_SWAP_SETTINGS}, {newer_condition}", [*self])
+            *settings, is_newer = cursor.fetchone()
+        if is_newer:
+            raise SchemaIsNewer
+        return Limits(*settings[:3])
 
 
 @contextmanager
-def statement_timeout(seconds: float) -> Iterator[None]:
+def statement_timeout(seconds: float, *, check_schema: bool = False) -> Iterator[None]:
     """Run a block atomically, cancelling any statement that takes longer than `seconds`.
 
     The limit is local to the transaction, so it is safe with PgBouncer's transaction pooling. An enclosing transaction
@@ -47,10 +54,12 @@ def statement_timeout(seconds: float) -> Iterator[None]:
 
     Raises:
         OperationalError: A statement timed out (see `is_timeout`). The block is rolled back.
+        SchemaIsNewer: `check_schema` is set, and a later release has migrated the database. The block has not run.
+            This check takes no further query.
     """
     is_nested = connection.in_atomic_block
     with transaction.atomic():
-        previous = Limits.from_seconds(seconds).apply()
+        previous = Limits.from_seconds(seconds).apply(check_schema=check_schema)
         yield
         if is_nested and not transaction.get_rollback():
             previous.apply()

@@ -1,11 +1,14 @@
-"""Middleware that keeps the stand-alone web server responsive for operators while many workers report to it."""
+"""Middleware that keeps the stand-alone web server responsive while many workers report to it, and safe in upgrades."""
 
 from collections.abc import Callable
 
-from django.http import HttpRequest, HttpResponse
+from django.http import HttpRequest, HttpResponse, HttpResponseBase
 from django.urls import resolve
 
 from deadletters.base.requests import SENDER
+from deadletters.web.common.decorators import dashboard_page
+from deadletters.web.common.errors import upgrade_under_way
+from queues import schema
 
 PATHS = [f"/api/v1/worker/{name}/" for name in ("heartbeats", "claims", "records")]
 """The API endpoints to which the workers of connected services send their requests."""
@@ -27,6 +30,23 @@ class WorkerMiddleware:
         response: HttpResponse = resolve(request.path_info).func(request)
         response["Content-Length"] = len(response.content)
         return response
+
+
+class UpgradeMiddleware:
+    """Answers 503 for the account and admin pages once a later release has migrated the database.
+
+    These pages are those of Django and allauth, but here they write to the audit log. Signing out does not, so it stays
+    possible. The dashboard and the API check the schema themselves. See `queues.upgrading`.
+    """
+
+    def __init__(self, get_response: Callable[[HttpRequest], HttpResponse]) -> None:
+        self.get_response = get_response
+
+    def __call__(self, request: HttpRequest) -> HttpResponseBase:
+        is_audited = request.path_info.startswith(("/accounts/", "/admin/"))
+        if is_audited and not request.path_info.endswith("/logout/") and schema.is_newer():
+            return dashboard_page(upgrade_under_way)(request)
+        return self.get_response(request)
 
 
 class AuthenticatedSenderMiddleware:

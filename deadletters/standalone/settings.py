@@ -88,6 +88,7 @@ MIDDLEWARE = [
     "django.contrib.messages.middleware.MessageMiddleware",
     "allauth.account.middleware.AccountMiddleware",
     "django.middleware.clickjacking.XFrameOptionsMiddleware",
+    "deadletters.standalone.middleware.UpgradeMiddleware",
     "deadletters.standalone.accounts.sessions.SessionPolicyMiddleware",
     "deadletters.standalone.middleware.AuthenticatedSenderMiddleware",
 ]

@@ -3,6 +3,7 @@
 from http import HTTPStatus
 
 from django.contrib.auth.decorators import login_not_required
+from django.db import DatabaseError
 from django.http import HttpRequest, HttpResponse
 from django.utils.crypto import constant_time_compare
 from django.views.decorators.cache import never_cache
@@ -14,6 +15,7 @@ from deadletters.base.requests import SENDER
 from deadletters.base.timeouts import statement_timeout
 from deadletters.conf import conf
 from deadletters.monitoring.metrics import DatabaseCollector
+from queues import upgrading
 
 
 @login_not_required
@@ -27,7 +29,12 @@ def metrics(request: HttpRequest) -> HttpResponse:
         # The stand-alone web server queues requests by sender, so that no client can take all its threads.
         # This key tells the server who sent the request.
         request.META[SENDER] = "metrics"
-    elif not request.user.has_perm(permissions.VIEW):
-        return HttpResponse(status=HTTPStatus.UNAUTHORIZED, headers={"WWW-Authenticate": "Bearer"})
-    with statement_timeout(conf().page_timeout_seconds):
-        return HttpResponse(generate_latest(DatabaseCollector()), content_type=CONTENT_TYPE_LATEST)
+    try:
+        with statement_timeout(conf().page_timeout_seconds, check_schema=True):
+            if not (has_token or request.user.has_perm(permissions.VIEW)):
+                return HttpResponse(status=HTTPStatus.UNAUTHORIZED, headers={"WWW-Authenticate": "Bearer"})
+            return HttpResponse(generate_latest(DatabaseCollector()), content_type=CONTENT_TYPE_LATEST)
+    except DatabaseError as error:
+        if not upgrading.is_caused_by_upgrade(error):
+            raise
+        return upgrading.respond_with_text(request)

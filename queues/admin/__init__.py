@@ -2,7 +2,7 @@
 
 Start reading at `base.ReadOnlyAdmin`, which keeps queries fast on large tables and masks secrets. `messages` and
 `records` register the models, `changelist` limits counting and sorting, `columns` and `filters` serve the lists,
-and `texts` has the labels and help texts.
+`texts` has the labels and help texts, and `upgrade_guard` closes the pages during an upgrade.
 """
 
 from queues.admin import messages, records

@@ -19,6 +19,7 @@ from django.core.exceptions import PermissionDenied, ValidationError
 from django.db.models import BooleanField, CharField, DateTimeField, Model, Q, QuerySet, TextField
 from django.http import HttpRequest
 from django.template.loader import render_to_string
+from django.urls import URLPattern
 from django.utils.safestring import SafeString
 from django.utils.text import capfirst
 from django.utils.translation import gettext as _
@@ -28,6 +29,7 @@ from queues.admin.changelist import BoundedChangeList, CappedPaginator
 from queues.admin.columns import format_time
 from queues.admin.search import find_shown
 from queues.admin.texts import HELP_TEXTS, LABELS
+from queues.admin.upgrade_guard import guard_view
 from queues.conf import dead_letter_store
 from queues.core.messages import as_uuid, find_stream_ids
 from queues.masking.text import mask_and_truncate, mask_text
@@ -82,6 +84,14 @@ class ReadOnlyAdmin(_Admin):
     list_max_show_all = 200
     sortable_by = ()
     actions_on_top = True
+
+    @property
+    def urls(self) -> list[URLPattern]:
+        """The result of `get_urls`, including the URLs that a subclass adds, with each view guarded for upgrades."""
+        return [
+            URLPattern(url.pattern, guard_view(url.callback), url.default_args, url.name) if url.callback else url
+            for url in self.get_urls()
+        ]
 
     def get_labels(self) -> dict[str, Any]:
         """Return `labels`, and those that the form declares, which Django would ignore on a read-only page."""

@@ -5,8 +5,10 @@ from django.contrib.sessions.models import Session
 from playwright.sync_api import Page, expect
 
 from deadletters.models import Note, RecoveryStatus
+from queues import upgrading
 from tests.support.browser import sign_in, submit_login_form
 from tests.support.factories import create_letter, create_user
+from tests.support.newer_schema import migrate_to_next_release, reverse_next_release
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 
@@ -146,6 +148,18 @@ def test_failing_poll_marks_the_page_as_stale_until_it_succeeds(polling_page):
     expect(polling_page.locator("#poll-status.stale")).to_be_visible()
 
     polling_page.unroute("**/newer?*")
+    polling_page.clock.fast_forward(5000)
+
+    expect(polling_page.locator("#poll-status")).to_be_empty()
+
+
+def test_poll_says_that_an_upgrade_is_under_way_until_it_ends(polling_page):
+    migrate_to_next_release()
+    try:
+        polling_page.clock.fast_forward(5000)
+        expect(polling_page.locator("#poll-status.stale")).to_contain_text(upgrading.get_message())
+    finally:
+        reverse_next_release()
     polling_page.clock.fast_forward(5000)
 
     expect(polling_page.locator("#poll-status")).to_be_empty()

@@ -12,6 +12,7 @@ from deadletters.base.timeouts import Limits, is_timeout, statement_timeout
 from deadletters.conf import conf
 from queues.db import execute
 from queues.logs import get_logger
+from queues.upgrading import SchemaIsNewer
 
 log = get_logger(__name__)
 
@@ -96,7 +97,9 @@ def share_savepoints() -> Iterator[None]:
             shared.end()
 
 
-def load_section[T](name: str, query: Callable[[], T], *, seconds: float | None = None) -> Section[T]:
+def load_section[T](
+    name: str, query: Callable[[], T], *, seconds: float | None = None, check_schema: bool = False
+) -> Section[T]:
     """Load an optional part of a page by running `query` with a statement timeout.
 
     A database error is logged, and reported in the result's `error`. Other exceptions propagate.
@@ -106,14 +109,21 @@ def load_section[T](name: str, query: Callable[[], T], *, seconds: float | None 
         query: Returns the section's data. It must evaluate its querysets before returning. It must not write,
             because a later section that fails may roll this one back too.
         seconds: The limit per statement. Defaults to the SECTION_TIMEOUT_SECONDS setting.
+        check_schema: Fail without running `query` if a later release has migrated the database. A dashboard page has
+            already checked that.
     """
     if seconds is None:
         seconds = conf().section_timeout_seconds
     shared = _shared.get()
-    isolate = shared.isolate if shared and shared.can_share(seconds) else statement_timeout
+    if shared and shared.can_share(seconds):
+        isolation = shared.isolate(seconds)
+    else:
+        isolation = statement_timeout(seconds, check_schema=check_schema)
     try:
-        with isolate(seconds):
+        with isolation:
             return Section(name=name, value=query())
+    except SchemaIsNewer:
+        return Section(name=name, value=None, error=SectionError.FAILED)
     except DatabaseError as exc:
         if is_timeout(exc):
             log.warning("section_timed_out", section=name, limit_seconds=seconds)

@@ -33,9 +33,16 @@ from deadletters.base.source_permissions import has_permission
 from deadletters.base.timeouts import statement_timeout
 from deadletters.conf import conf
 from deadletters.contrib.api import idempotency
-from deadletters.contrib.api.responses import get_errors, invalid_response, json_response, respond_to_exception
+from deadletters.contrib.api.responses import (
+    get_errors,
+    invalid_response,
+    json_response,
+    respond_to_exception,
+    upgrade_response,
+)
 from deadletters.contrib.api.tokens import BearerAuthentication
 from deadletters.exports.shapes import Shape
+from queues import upgrading
 from queues.conf import conf as queues_conf
 from queues.core.exceptions import PayloadUnreadable
 from queues.core.payloads import parse_members
@@ -154,11 +161,17 @@ class Endpoint(APIView):
         add_never_cache_headers(response)
         return response
 
+    def perform_authentication(self, request: Request) -> None:
+        upgrading.check_schema()  # This comes first, because knox deletes expired tokens.
+        super().perform_authentication(request)
+
     def check_permissions(self, request: Request) -> None:
         if request.successful_authenticator is None:
             raise exceptions.NotAuthenticated
 
     def handle_exception(self, exc: Exception) -> HttpResponse:
+        if upgrading.is_caused_by_upgrade(exc):
+            return upgrade_response(self.http_request)
         if isinstance(exc, PermissionDenied):
             record_denied(self.request)
         operation = self.get_operation(self.request.method)

@@ -27,6 +27,7 @@ from deadletters.base.timeouts import is_timeout
 from deadletters.common.json_text import dump_json
 from deadletters.erasure import services as erasure
 from deadletters.exports.shapes import List, Nested, Shape, Text
+from queues import schema, upgrading
 from queues.logs import get_logger
 
 log = get_logger(__name__)
@@ -79,10 +80,18 @@ def retry_response(status: int, code: str, detail: str, *, seconds: int) -> Http
     return response
 
 
+def upgrade_response(request: HttpRequest) -> HttpResponse:
+    """Return 503 for a request that reached this web server after a later release had migrated the database."""
+    response = error_response(HTTPStatus.SERVICE_UNAVAILABLE, upgrading.CODE, upgrading.get_message())
+    return upgrading.add_retry_after(request, response)
+
+
 @csrf_exempt
 @login_not_required
-def not_found(_request: HttpRequest) -> HttpResponse:
+def not_found(request: HttpRequest) -> HttpResponse:
     """The view for a URL that matches no endpoint."""
+    if schema.is_newer():  # The later release may have this endpoint.
+        return upgrade_response(request)
     return error_response(HTTPStatus.NOT_FOUND, "not_found", _("There is no such URL."))
 
 

@@ -63,6 +63,7 @@ from deadletters.contrib.api import bodies, throttle
 from deadletters.contrib.api.base import Endpoint, Operation
 from deadletters.contrib.api.responses import RETRY_AFTER_SECONDS, retry_response
 from deadletters.contrib.api.uploads import admission, batches, upload_pace
+from queues import upgrading
 from queues.conf import conf as queues_conf
 from queues.logs import get_logger
 
@@ -98,6 +99,9 @@ class SourceAuthentication(BaseAuthentication):
             # Tell the stand-alone web server who has sent the request.
             request.META[SENDER] = f"source {source.name}"
             return AnonymousUser(), source
+        # The request with which the dashboard tests its own URL has an invalid token. It must see an outage, or the
+        # workers that this server refuses would be taken for lost.
+        upgrading.check_schema()
         request.META[SENDER] = ""
         raise AuthenticationFailed(_("This URL needs a valid token of a source, from the Sources page."))
 
@@ -145,7 +149,7 @@ class WorkerEndpoint(Endpoint):
         return transaction.non_atomic_requests(super().as_view(**options))
 
     def perform_authentication(self, request: Request) -> None:
-        self.source = request.auth.name
+        self.source = request.auth.name  # `SourceAuthentication` also checks the schema.
         # A silent worker must not count as dead if the dashboard itself was unreachable or overloaded. To detect that
         # it is unreachable, the dashboard later requests the URL that is stored here.
         self.probe_url = request.build_absolute_uri(urljoin(request.path, "../heartbeats/"))

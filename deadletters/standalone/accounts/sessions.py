@@ -24,10 +24,10 @@ from django.utils.translation import gettext as _
 from django_htmx.http import HttpResponseClientRedirect
 
 from deadletters.audit.log import attribute_to
-from deadletters.base.timeouts import is_timeout, statement_timeout
+from deadletters.base.timeouts import statement_timeout
 from deadletters.conf import conf
 from deadletters.standalone.accounts.models import FactorVersion
-from deadletters.web.common.errors import timed_out
+from deadletters.web.common.errors import respond_to_database_error
 from deadletters.web.common.http import wants_fragment
 
 FACTOR_VERSION = "deadletters_factor_version"
@@ -75,9 +75,7 @@ class SessionPolicyMiddleware:
                 with statement_timeout(conf().page_timeout_seconds):
                     _check_session(request)
             except DatabaseError as error:
-                if not is_timeout(error):
-                    raise
-                return timed_out(request)
+                return respond_to_database_error(request, error)
         # Add the client's address to audit entries, including those of sign-in and of other apps' admin pages.
         with attribute_to(request):
             return self.get_response(request)

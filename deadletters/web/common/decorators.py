@@ -28,7 +28,7 @@ from deadletters.base.exceptions import UnreadableBody
 from deadletters.base.permissions import VIEW
 from deadletters.base.requests import FORM_TYPES, check_body
 from deadletters.base.source_permissions import has_permission
-from deadletters.base.timeouts import is_timeout, statement_timeout
+from deadletters.base.timeouts import statement_timeout
 from deadletters.conf import conf
 from deadletters.web.common import errors
 from deadletters.web.common.http import (
@@ -39,10 +39,7 @@ from deadletters.web.common.http import (
 )
 from deadletters.web.common.language import get_page_language, use_host_language
 from deadletters.web.common.routing import get_login_url
-from queues.logs import get_logger
 from queues.read_cache import cache_reads
-
-log = get_logger(__name__)
 
 type View[**P] = Callable[Concatenate[HttpRequest, P], HttpResponseBase]
 
@@ -83,7 +80,7 @@ def require_permission[**P](*permissions: str) -> Callable[[View[P]], View[P]]:
 
     The view runs in one transaction, with the PAGE_TIMEOUT_SECONDS statement timeout and in the viewer's time zone. Its
     response is never cached. The 403, 404, 405 and 503 pages are rendered here, so they do not depend on the host
-    project's error handlers.
+    project's error handlers. Once a later release has migrated the database, the view does not run.
     """
 
     def decorator(view: View[P]) -> View[P]:
@@ -93,7 +90,7 @@ def require_permission[**P](*permissions: str) -> Callable[[View[P]], View[P]]:
         def wrapper(request: HttpRequest, /, *args: P.args, **kwargs: P.kwargs) -> HttpResponseBase:
             seconds = conf().page_timeout_seconds
             try:
-                with timezone.override(get_viewer_timezone(request)), statement_timeout(seconds):
+                with timezone.override(get_viewer_timezone(request)), statement_timeout(seconds, check_schema=True):
                     if not request.user.is_authenticated:
                         return _login_redirect(request)
                     # An action needs the view permission too, because its response shows the record.
@@ -109,10 +106,7 @@ def require_permission[**P](*permissions: str) -> Callable[[View[P]], View[P]]:
             except Http404:
                 return errors.page_not_found(request)
             except DatabaseError as exc:
-                if not is_timeout(exc):
-                    raise
-                log.warning("request_timed_out", path=request.path, method=request.method, limit_seconds=seconds)
-                return errors.timed_out(request)
+                return errors.respond_to_database_error(request, exc)
             if response.status_code == HTTPStatus.METHOD_NOT_ALLOWED:
                 return errors.method_not_allowed(request, allowed=response["Allow"])
             patch_vary_headers(response, ["HX-Request"])

@@ -4,6 +4,7 @@ from http import HTTPStatus
 from typing import Any
 
 from django.core.exceptions import DisallowedHost, RequestDataTooBig
+from django.db import DatabaseError
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import render
 from django.utils.cache import add_never_cache_headers, patch_vary_headers
@@ -13,7 +14,13 @@ from deadletters.audit.log import record_denied
 from deadletters.base import permissions
 from deadletters.base.exceptions import UnreadableBody
 from deadletters.base.source_permissions import SourceDenied
+from deadletters.base.timeouts import is_timeout
+from deadletters.conf import conf
 from deadletters.web.common.http import get_parent_page, wants_fragment
+from queues import upgrading
+from queues.logs import get_logger
+
+log = get_logger(__name__)
 
 ERROR_TEMPLATE = "deadletters/errors/error.html"
 RETRY_AFTER_SECONDS = 10
@@ -95,6 +102,30 @@ def server_error(request: HttpRequest) -> HttpResponse:
     """Return 500. Usable as `handler500`."""
     message = _("A server error occurred and was logged. Check whether your change was saved before trying again.")
     return error_response(request, ERROR_TEMPLATE, message, status=500, title=_("Server error"))
+
+
+def respond_to_database_error(request: HttpRequest, error: DatabaseError) -> HttpResponse:
+    """Return 503 if an upgrade or a timeout has rolled back a request's transaction. Otherwise raise `error`."""
+    if upgrading.is_caused_by_upgrade(error):
+        return upgrade_under_way(request)
+    if not is_timeout(error):
+        raise error
+    seconds = conf().page_timeout_seconds
+    log.warning("request_timed_out", path=request.path, method=request.method, limit_seconds=seconds)
+    return timed_out(request)
+
+
+def upgrade_under_way(request: HttpRequest) -> HttpResponse:
+    """Return 503 for a request that reached this web server after a later release had migrated the database."""
+    message = upgrading.get_message()
+    retry_url = request.get_full_path()
+    if request.method == "POST":
+        message = _("An upgrade of Deadletters is under way. Nothing was changed. Try again shortly.")
+        retry_url = ""
+    response = error_response(
+        request, ERROR_TEMPLATE, message, status=503, title=_("Upgrade under way"), retry_url=retry_url
+    )
+    return upgrading.add_retry_after(request, response)
 
 
 def timed_out(request: HttpRequest) -> HttpResponse:

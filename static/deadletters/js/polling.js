@@ -14,6 +14,7 @@
   const loadedAt = Date.now();
   let actedAt = 0;
   let isSignedOut = false;
+  let staleReason = ""; // the server's explanation of the latest failed poll
 
   // Swaps replace the element, so identify a section by its id or URL.
   const sectionKey = (section) => section.id || section.getAttribute("hx-get")?.split("?")[0] || "";
@@ -82,13 +83,14 @@
     if (isSignedOut) text = strings.signedOut;
     else if (stale.size) {
       const since = Math.min(...[...stale].map((name) => updatedAt.get(name) ?? loadedAt));
-      text = `${strings.stale} ${new Date(since).toLocaleTimeString(undefined, { timeStyle: "short" })}`;
+      text = `${staleReason} ${strings.stale} ${new Date(since).toLocaleTimeString(undefined, { timeStyle: "short" })}`.trim();
     } else if (paused.size) text = strings.paused;
     statusNote.classList.toggle("stale", isSignedOut || stale.size > 0);
     if (statusNote.textContent !== text) statusNote.textContent = text;
   }
 
-  function markStale(section) {
+  function markStale(section, reason = "") {
+    staleReason = reason;
     stale.add(sectionKey(section));
     updateStatus();
   }
@@ -96,6 +98,7 @@
   function markFresh(section) {
     updatedAt.set(sectionKey(section), Date.now());
     stale.delete(sectionKey(section));
+    staleReason = "";
     updateStatus();
   }
 

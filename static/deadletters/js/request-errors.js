@@ -32,9 +32,9 @@
     element.querySelectorAll?.(":scope > .failure").forEach((message) => message.remove());
   }
 
-  function handleFailure(event, text) {
+  function handleFailure(event, text, staleReason = "") {
     const element = event.detail.requestConfig?.elt ?? event.detail.elt;
-    if (isPoll(element)) markStale(element);
+    if (isPoll(element)) markStale(element, staleReason);
     else showError(element, text);
   }
 
@@ -74,6 +74,7 @@
   document.addEventListener("htmx:responseError", (event) => {
     const { xhr } = event.detail;
     if (SWAPPED_STATUSES.includes(xhr.status) && isFragment(xhr)) return;
-    handleFailure(event, xhr.status < 400 ? strings.unexpected : errorMessage(xhr));
+    const staleReason = xhr.status === 503 && isFromDashboard(xhr) ? serverMessage(xhr) : "";
+    handleFailure(event, xhr.status < 400 ? strings.unexpected : errorMessage(xhr), staleReason);
   });
 }

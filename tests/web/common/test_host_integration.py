@@ -5,7 +5,8 @@ from pathlib import Path
 import pytest
 from django.apps import apps
 from django.contrib.auth.models import Group, Permission
-from django.db import OperationalError
+from django.db import OperationalError, connection
+from django.db.migrations.recorder import MigrationRecorder
 from django.db.models.signals import pre_migrate
 from django.template import engines
 from django.template.loader import get_template
@@ -16,7 +17,9 @@ from django.urls.converters import get_converters
 from deadletters.base.permissions import GROUPS
 from deadletters.bootstrap import after_migrate, create_auth_groups
 from deadletters.web import health
+from queues import schema
 from tests.support.factories import create_letter
+from tests.support.newer_schema import migrate_to_next_release
 
 pytestmark = pytest.mark.django_db
 
@@ -29,6 +32,23 @@ def test_health_probes_need_no_login(client):
     assert client.get("/healthz").json() == {"status": "ok"}
     assert client.get("/readyz").json() == {"status": "ok"}
     assert client.post("/readyz").status_code == 405
+
+
+def test_probes_stay_200_on_a_newer_schema(client):
+    migrate_to_next_release(changes_tables=True)
+
+    response = client.get("/readyz")
+
+    assert (response.status_code, response.json()) == (200, {"status": "outdated"})
+    assert client.get("/healthz").status_code == 200
+
+
+def test_readiness_probe_fails_on_an_older_schema(client):
+    MigrationRecorder(connection).record_unapplied("queues", schema.get_version())
+
+    response = client.get("/readyz")
+
+    assert (response.status_code, response.json()["missing"]) == (503, ["migrations"])
 
 
 def test_readiness_probe_names_the_problem(client, monkeypatch):
