@@ -11,9 +11,13 @@ from http.client import HTTPException
 from urllib.parse import urlsplit
 
 from deadletters.common.http import create_connection, send_request
+from queues import upgrading
 
 TIMEOUT_SECONDS = 5
 MAX_THREADS = 16
+MAX_ERROR_BYTES = 1_000
+UPGRADING = "upgrade under way"
+"""The problem of a URL whose web server refuses every worker, because a later release has migrated the database."""
 
 
 def find_problems(urls: Collection[str]) -> dict[str, str]:
@@ -35,6 +39,9 @@ def find_problem(url: str) -> str:
         ):
             if response.status == HTTPStatus.UNAUTHORIZED and response.getheader("WWW-Authenticate") == "Bearer":
                 return ""
+            is_unavailable = response.status == HTTPStatus.SERVICE_UNAVAILABLE
+            if is_unavailable and f'"{upgrading.CODE}"'.encode() in response.read(MAX_ERROR_BYTES):
+                return UPGRADING
             return f"status {response.status}"
     except (OSError, HTTPException, ValueError) as error:
         return type(error).__name__

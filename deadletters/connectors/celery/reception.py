@@ -25,7 +25,7 @@ from django.db.models import F, Max
 from django.db.models.functions import Now
 
 from deadletters.base.timeouts import statement_timeout
-from deadletters.connectors.celery.reachability import find_problems
+from deadletters.connectors.celery.reachability import UPGRADING, find_problems
 from deadletters.connectors.remote.pace import choose_heartbeat_delay
 from deadletters.models import Reception, RemoteSource, SourceWorker, TaskDelivery
 from deadletters.models.reception import DATABASE
@@ -180,8 +180,10 @@ def _advance_remote_source(
     """
     answered = urls - problems.keys()
     unanswered = urls - answered
-    # A URL counts as failed only if it has answered an earlier check.
-    has_failed = any(url in reception.answered_urls for url in unanswered)
+    # A URL counts as failed only if this process has a route to it: it has answered an earlier check, or the dashboard
+    # itself says that it is being upgraded.
+    upgrading = {url for url in unanswered if problems[url] == UPGRADING}
+    has_failed = bool(upgrading) or any(url in reception.answered_urls for url in unanswered)
     reached_at = now if answered else heartbeat_at
     is_reachable = reached_at is not None
     if has_failed or not is_reachable:
@@ -192,7 +194,7 @@ def _advance_remote_source(
     # that `heard_until` advances.
     if not is_reachable and not has_failed:
         reached_at = now
-    _advance(reception.source, now, reached_at=reached_at, has_failed=has_failed, answered=answered)
+    _advance(reception.source, now, reached_at=reached_at, has_failed=has_failed, answered=answered | upgrading)
     return is_reachable
 
 
