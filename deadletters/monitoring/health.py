@@ -148,21 +148,24 @@ class Health:
         # `get_states` reads the jobs' `DueWork` rows. It also evaluates each job's `is_needed`, an SQL condition that
         # says whether the job has work. Remove those conditions, because they would read other tables.
         jobs = [replace(job, is_needed=None) for job in periodic.get_periodic_jobs()]
-        # To save queries on every page, let `get_states` also answer three questions that are not about jobs. Each
+        # To save queries on every page, let `get_states` also answer four questions that are not about jobs. Each
         # question is passed as the `is_needed` of an arbitrary job:
         # - `behind_job`: Are any source's failure reports delayed? Such a source is *behind*.
         # - `paused_job`: Is recovery or a whole queue paused?
         # - `beat_job`: Has Celery beat stopped? The alert uses the same condition, so that the two always agree.
+        # - `outdated_job`: Has a worker of an earlier release not been replaced?
         behind_job = replace(jobs[0], is_needed=lambda: models.Q(models.Exists(Reception.objects.behind())))
         paused_job = replace(jobs[1], is_needed=lambda: models.Q(models.Exists(joint_pauses.get_active())))
         beat_job = replace(jobs[2], is_needed=lambda: models.Q(beat_watch.get_stopped_condition()))
-        jobs[:3] = [behind_job, paused_job, beat_job]
+        outdated_job = replace(jobs[3], is_needed=lambda: models.Q(models.Exists(ServiceInstance.objects.outdated())))
+        jobs[:4] = [behind_job, paused_job, beat_job, outdated_job]
         states = periodic.get_states(jobs)
         is_needed_by_name = {state.job.name: state.is_needed for state in states}
         # A job without a row gives no answer. Then assume that no source is behind, and let `pauses` query.
         self._is_behind = is_needed_by_name.get(behind_job.name, False)
         self._may_be_paused = is_needed_by_name.get(paused_job.name, True)
         self._is_beat_stopped = is_needed_by_name.get(beat_job.name, False)
+        self._has_outdated_workers = is_needed_by_name.get(outdated_job.name, False)
 
         self.now = states[0].now if states else timezone.now()
         names_with_rows = {state.job.name for state in states}
@@ -204,6 +207,11 @@ class Health:
     def behind_sources(self) -> Sequence[str]:
         """The remote sources whose failure reports are delayed because the dashboard is overloaded or was down."""
         return sorted(Reception.objects.behind().values_list("source", flat=True)) if self._is_behind else []
+
+    @cached_property
+    def outdated_worker_count(self) -> int:
+        """How many workers of an earlier release are still running, and take no work."""
+        return ServiceInstance.objects.outdated().count() if self._has_outdated_workers else 0
 
     @cached_property
     def pauses(self) -> Sequence[Sequence[SourcePause]]:

@@ -111,7 +111,7 @@ def _collect_queues(now: datetime) -> Iterator[Metric]:
         messages.add_metric([name, "dead_lettered"], counters.dead_lettered)
     yield from (depth, wait, blocked, messages)
 
-    workers = ServiceInstance.objects.workers().live().count()
+    workers = ServiceInstance.objects.workers().working().count()
     yield GaugeMetricFamily("deadletters_workers", "Live workers, whatever their number of processes.", workers)
     # `state` belongs to the destination's circuit breaker, which is closed while the destination works.
     unreachable = Destination.objects.exclude(state="closed").count()

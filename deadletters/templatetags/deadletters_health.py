@@ -136,7 +136,7 @@ def _load_health(request: HttpRequest) -> Section[Health]:
     def load() -> Health:
         health = Health()
         # Evaluate these cached properties now, so that their queries run under the timeout of `load_section`.
-        health.problems, health.behind_sources, health.pauses  # noqa: B018
+        health.problems, health.behind_sources, health.pauses, health.outdated_worker_count  # noqa: B018
         return health
 
     if not hasattr(request, "deadletters_health"):

@@ -77,6 +77,10 @@ class SeenMessage(models.Model):
         ]
 
 
+IS_OUTDATED = Q(metadata__isnull=False, metadata__contains={"is_outdated": True})
+"""Selects the `ServiceInstance` rows of workers that have stood down, because a later release migrated the database."""
+
+
 class ServiceInstanceQuerySet(models.QuerySet["ServiceInstance"]):
     def workers(self) -> Self:
         """Return one row for each Celery worker or `queues drain` process.
@@ -89,6 +93,14 @@ class ServiceInstanceQuerySet(models.QuerySet["ServiceInstance"]):
         """Return the rows that have a heartbeat within INSTANCE_TIMEOUT_SECONDS and are not marked as stopped."""
         recent = self.filter(last_heartbeat_at__gt=Now() - timedelta(seconds=conf().instance_timeout_seconds))
         return recent.filter(Q(metadata__isnull=True) | ~Q(metadata__contains={"is_stopped": True}))
+
+    def working(self) -> Self:
+        """Return the live rows, except those of outdated workers, which send heartbeats but take no work."""
+        return self.live().exclude(IS_OUTDATED)
+
+    def outdated(self) -> Self:
+        """Return the live rows of the workers that have stood down and must be replaced."""
+        return self.live().filter(IS_OUTDATED)
 
 
 class ServiceInstance(models.Model):

@@ -176,7 +176,7 @@ def get_statuses(*, now: datetime, missing: Sequence[MissingSubscription]) -> li
     store = dead_letter_store()
     with_letters = store.find_perspectives_with_letters() if store else set()
     given_up = store.count_given_up_events(COUNT_CAP + 1) if store else {}
-    workers = KnownHandlers(ServiceInstance.objects.live(), include_own=False)
+    workers = KnownHandlers(ServiceInstance.objects.working(), include_own=False)
     pauses = SourcePause.objects.filter(Q(until=None) | Q(until__gt=now), source=PERSPECTIVES)
     paused = set(pauses.values_list("value", flat=True))
     shared = _SharedFacts(missing=missing, with_letters=with_letters, given_up=given_up, workers=workers, paused=paused)

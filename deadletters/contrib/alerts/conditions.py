@@ -16,6 +16,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
 
+from django.db.migrations.recorder import MigrationRecorder
 from django.db.models import (
     Case,
     Count,
@@ -31,7 +32,7 @@ from django.db.models import (
     Value,
     When,
 )
-from django.db.models.functions import Coalesce
+from django.db.models.functions import Coalesce, Least
 
 from deadletters.conf import conf
 from deadletters.connectors.celery.reception import get_heard_until
@@ -71,6 +72,8 @@ from queues.core.outcomes import Cause
 from queues.core.sources import BROKER, OUTBOX, SOURCES
 from queues.masking.text import mask_text
 from queues.models import ServiceInstance
+from queues.models.records import IS_OUTDATED
+from queues.routers import list_app_labels
 
 MAX_FINDINGS = 1_000
 """The limit on the groups, runs or services that one query of a condition returns."""
@@ -275,7 +278,7 @@ def _select_previous_start(rule: AlertRule) -> Coalesce:
 
 
 def find_silent_workers(rule: AlertRule, now: datetime) -> Iterator[Finding]:
-    """Yield a finding for each service whose workers have sent no heartbeat for `rule.minutes`.
+    """Yield a finding for each service whose workers have sent no heartbeat, or been outdated, for `rule.minutes`.
 
     This covers the workers of the built-in queues (`ServiceInstance`). If the rule is limited to a connector's source,
     `find_silent_connectors` supplies the findings instead.
@@ -283,16 +286,22 @@ def find_silent_workers(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     if rule.source and not is_queue(rule.source):
         yield from find_silent_connectors(rule, now)
         return
-    services = ServiceInstance.objects.values("service_name").annotate(last_seen_at=Max("last_heartbeat_at"))
+    # An outdated worker still sends heartbeats, but has done no work since the latest migration.
+    migrations = MigrationRecorder.Migration.objects.filter(app__in=list_app_labels())
+    migrated_at = Subquery(migrations.order_by("-applied").values("applied")[:1])
+    seen_at = Case(When(IS_OUTDATED, then=Least("last_heartbeat_at", migrated_at)), default="last_heartbeat_at")
+    services = ServiceInstance.objects.values("service_name").annotate(
+        last_seen_at=Max(seen_at), outdated_count=Count("pk", filter=Q(pk__in=ServiceInstance.objects.outdated()))
+    )
     # `heard_until` is the last time at which the dashboard could receive heartbeats. Silence is measured up to that
     # time, so that an outage of the dashboard does not count.
     heard_until = get_heard_until(DATABASE, Reception.objects.in_bulk([DATABASE]), now)
     for service in services.filter(last_seen_at__lt=heard_until - timedelta(minutes=rule.minutes))[:MAX_FINDINGS]:
-        yield Finding(
-            key=service["service_name"],
-            summary=f"No worker of {service['service_name']} has reported for {rule.minutes:,} min",
-            path=build_path("worker_list"),
-        )
+        name = service["service_name"]
+        summary = f"No worker of {name} has reported for {rule.minutes:,} min"
+        if service["outdated_count"]:
+            summary = f"No worker of {name} has been replaced in the {rule.minutes:,} min since the upgrade"
+        yield Finding(key=name, summary=summary, path=build_path("worker_list"))
 
 
 def find_silent_connectors(rule: AlertRule, now: datetime) -> Iterator[Finding]:

@@ -59,7 +59,7 @@ def _has_no_outbox_consumer() -> bool:
 
     Without any Celery worker, cron or `queues dev` runs the periodic jobs, and drains the outbox too.
     """
-    workers = ServiceInstance.objects.live().filter(metadata__has_key="celery_queues")
+    workers = ServiceInstance.objects.working().filter(metadata__has_key="celery_queues")
     outbox_workers = workers.filter(metadata__contains={"celery_queues": [conf().get_celery_queue("outbox")]})
     return not outbox_workers.exists() and workers.exists()
 

@@ -57,7 +57,7 @@ def _find_lane_obstacles(source: str, lanes: set[str], now: datetime) -> dict[st
         # A renamed perspective keeps its first name as its key, whereas workers report the current name.
         unserved = [key for key in lanes if handled.isdisjoint(stored[key].names if key in stored else [key])]
         preparing = [key for key, perspective in stored.items() if perspective.stage != Stage.RUNNING]
-    elif not ServiceInstance.objects.live().exists():  # Workers do not report their destinations.
+    elif not ServiceInstance.objects.working().exists():  # Workers do not report their destinations.
         unserved = [lane for lane in lanes if not (lane or "").startswith(REMOTE_PREFIX)]
     return (  # A later obstacle replaces an earlier one.
         dict.fromkeys(unserved, "unserved")

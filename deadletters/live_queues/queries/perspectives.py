@@ -80,7 +80,7 @@ def describe_events(rows: Sequence[Any]) -> dict[UUID, QueuedEvent]:
     if not rows:
         return {}
     renames.load()
-    workers = KnownHandlers(ServiceInstance.objects.live(), include_own=False)
+    workers = KnownHandlers(ServiceInstance.objects.working(), include_own=False)
     stored = Perspective.objects.in_bulk({row.perspective_name for row in rows})
     types = dict(StoredEvent.objects.filter(pk__in=[row.event_id for row in rows]).values_list("pk", "event_type"))
     events = {}

@@ -16,12 +16,15 @@ MAX_PROCESSES = 1_000
 
 
 def get_workers() -> Sequence[Any]:
-    """Return the `ServiceInstance` of each worker: live ones first, and then by their most recent heartbeat.
+    """Return the `ServiceInstance` of each worker: working ones first, then outdated ones, each by latest heartbeat.
 
-    Each instance has the extra attribute `is_alive`.
+    Each instance has the extra attributes `is_alive` and `is_outdated`. An outdated worker takes no work, so it does
+    not count as alive.
     """
-    instances: Any = ServiceInstance.objects.workers().annotate(is_alive=Q(pk__in=ServiceInstance.objects.live()))
-    return list(instances.order_by("-is_alive", "-last_heartbeat_at", "instance_id")[:MAX_WORKERS])
+    instances: Any = ServiceInstance.objects.workers().annotate(
+        is_alive=Q(pk__in=ServiceInstance.objects.working()), is_outdated=Q(pk__in=ServiceInstance.objects.outdated())
+    )
+    return list(instances.order_by("-is_alive", "-is_outdated", "-last_heartbeat_at", "instance_id")[:MAX_WORKERS])
 
 
 def get_workers_with_activity() -> Sequence[Any]:
@@ -54,8 +57,11 @@ def get_handled_lanes(workers: Sequence[Any]) -> dict[str, set[str]]:
 
 
 def list_consumed_queues(workers: Sequence[Any]) -> set[str]:
-    """Return the Celery queues that the live `workers` (from `get_workers`) consume."""
-    reports = [worker.metadata for worker in workers if worker.is_alive and worker.metadata]
+    """Return the Celery queues that the live `workers` (from `get_workers`) consume.
+
+    Outdated workers count too, because they still run the project's own Celery tasks.
+    """
+    reports = [worker.metadata for worker in workers if (worker.is_alive or worker.is_outdated) and worker.metadata]
     return {queue for report in reports for queue in report.get("consumed_queues", ())}
 
 

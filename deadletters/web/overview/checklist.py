@@ -56,7 +56,7 @@ def get_setup(now: datetime) -> Setup:
         is_established=is_established,
         uses_client=is_standalone or any(map(has_workers, load_all_connectors().values())),
         celery_queues=list_celery_queues(),
-        has_worker=has_failure or ServiceInstance.objects.workers().live().exists(),
+        has_worker=has_failure or ServiceInstance.objects.workers().working().exists(),
         has_source=has_failure or SourceWorker.objects.exists() or imports.exists(),
         has_failure=has_failure,
         has_retention=bool(conf().retention_days),

@@ -23,6 +23,7 @@ from deadletters.models import (
 from deadletters.monitoring.sources import SourceRow, get_sources
 from deadletters.recovery.queries import runs
 from queues.models import ServiceInstance
+from queues.models.records import IS_OUTDATED
 
 TOP_RETRYING = 10
 UNFINISHED_RUNS = 5
@@ -57,8 +58,10 @@ def get_status(*, now: datetime, source: str | None = None) -> SystemStatus:
     source_rows = get_sources(now, only=source, counts=by_source)
     # `summary` describes the source's workers. It is None for a source that has none, such as a broker.
     has_own_workers = bool(source and source_rows and source_rows[0].summary)
-    alive = Q(pk__in=ServiceInstance.objects.workers().live())
-    workers = ServiceInstance.objects.aggregate(alive=Count("pk", filter=alive), newest=Max("last_heartbeat_at"))
+    alive = Q(pk__in=ServiceInstance.objects.workers().working())
+    workers = ServiceInstance.objects.exclude(IS_OUTDATED).aggregate(
+        alive=Count("pk", filter=alive), newest=Max("last_heartbeat_at")
+    )
     return SystemStatus(
         open=by_status[RecoveryStatus.PENDING],
         held=by_status[RecoveryStatus.HELD],

@@ -8,6 +8,7 @@ import pytest
 from django.contrib import messages
 from django.core import checks
 from django.core.management import call_command
+from django.db.migrations.recorder import MigrationRecorder
 from django.db.models import F
 from django.urls import reverse
 from django.utils import timezone
@@ -246,6 +247,24 @@ def test_command_reports_silent_workers_without_a_worker(webhooks):
 
     assert ["billing" in webhook["title"] for webhook in webhooks] == [True]
     assert not OutboxMessage.objects.exists()
+
+
+@pytest.mark.parametrize(("minutes_since_upgrade", "expected"), [(20, [True]), (1, [])])
+def test_outdated_worker_counts_as_silent_since_the_upgrade(webhooks, minutes_since_upgrade, expected):
+    create_rule(AlertKind.WORKER_SILENT)
+    MigrationRecorder.Migration.objects.update(applied=timezone.now() - timedelta(minutes=minutes_since_upgrade))
+    for service, is_outdated in [("billing", True), ("shop", True), ("shop", False)]:
+        ServiceInstance.objects.create(
+            instance_id=uuid4(),
+            service_name=service,
+            host_name="h",
+            process_id=1,
+            metadata={"is_outdated": is_outdated},
+        )
+
+    call_command("dead_letters", "check-alerts", stdout=StringIO())
+
+    assert ["billing" in webhook["title"] for webhook in webhooks] == expected
 
 
 def test_command_retries_a_notification_that_failed(webhooks, fail):

@@ -347,7 +347,7 @@ def start_not_drained_incident(context: rules.Context, source: str, lane: Lane) 
         return
     oldest_messages = load_queued_errors(source, [summary.message_id for summary in lane.messages])
     if any(_covers(rule, lane, error) for error in oldest_messages.values()):
-        due_at = now + CONFIRMED_AFTER if ServiceInstance.objects.live().exists() else now
+        due_at = now + CONFIRMED_AFTER if ServiceInstance.objects.working().exists() else now
         rule.incidents.create(**key, error_title=NOT_DRAINED_TITLE, started_at=now, last_failed_at=now, due_at=due_at)
 
 

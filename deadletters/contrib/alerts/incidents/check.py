@@ -45,6 +45,7 @@ from queues.core.sources import SOURCES
 from queues.db import execute
 from queues.logs import get_logger
 from queues.models import ServiceInstance, StreamBlock
+from queues.models.records import IS_OUTDATED
 
 log = get_logger(__name__)
 
@@ -314,7 +315,7 @@ def _assign_pages(
     lock_channel(rule)
     with_page = Incident.objects.filter(rule__in=sharing_rules.filter(is_enabled=True), page__rule__in=sharing_rules)
     paged = list(with_page.select_related("page").order_by("-page__last_seen_at"))
-    workers_seen_at = ServiceInstance.objects.aggregate(at=Max("last_heartbeat_at"))["at"]
+    workers_seen_at = ServiceInstance.objects.exclude(IS_OUTDATED).aggregate(at=Max("last_heartbeat_at"))["at"]
     new_page = None
     by_page = defaultdict(list)
     for change in emergencies:
