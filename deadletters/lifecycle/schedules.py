@@ -7,11 +7,14 @@ import json
 from collections.abc import Collection
 from datetime import datetime
 
+from django.db import ProgrammingError
+
 from deadletters.base.timeouts import statement_timeout
 from deadletters.client.messaging.messages import PERIODIC_HEADER
 from deadletters.common.scheduled_runs import RUN_HEADER, Run, RunEvent, RunHeader, clean_name
 from deadletters.common.text import escape_controls
 from deadletters.models import Schedule
+from queues import schema
 from queues.db import execute
 from queues.masking.text import mask_and_truncate
 
@@ -29,7 +32,11 @@ def build_headers(run: Run, task_id: str) -> dict[str, str]:
 
 
 def record(events: Collection[RunEvent]) -> None:
-    """Store events in one query. Their order does not matter."""
+    """Store events in one query. Their order does not matter.
+
+    Raises:
+        ProgrammingError: A later release has migrated the database, so nothing was stored.
+    """
     rows = [
         {
             **event.run.as_json(),
@@ -40,8 +47,9 @@ def record(events: Collection[RunEvent]) -> None:
         }
         for event in events
     ]
-    if rows:
-        execute("SELECT deadletters_record_runs(%s)", [json.dumps(rows)])
+    statement = f"SELECT deadletters_record_runs(%s) WHERE NOT {schema.build_newer_condition()}"
+    if rows and not execute(statement, [json.dumps(rows)]):
+        raise ProgrammingError("A later version of Deadletters has migrated the database.")
 
 
 def record_quickly(events: Collection[RunEvent]) -> None:

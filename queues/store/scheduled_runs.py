@@ -2,9 +2,13 @@
 
 import time
 from collections.abc import Iterable
+from contextlib import suppress
 from datetime import UTC, datetime
 
+from django.db import Error, ProgrammingError
+
 from deadletters.common.scheduled_runs import EventBuffer, Run, RunEvent, Step
+from queues import schema
 from queues.conf import dead_letter_store
 from queues.logs import get_logger
 
@@ -32,4 +36,7 @@ def save() -> None:
         _events.flush(getattr(dead_letter_store(), "record_runs", lambda _events: None))
     except Exception as error:
         _retry_at = time.monotonic() + RETRY_SECONDS
+        with suppress(Error):
+            if isinstance(error, ProgrammingError) and schema.is_newer():
+                return  # An old worker keeps running `queues.send`, and would log this until it is replaced.
         log.warning("scheduled_runs_not_saved", error=str(error))

@@ -4,16 +4,27 @@ import json
 import secrets
 from datetime import timedelta
 from itertools import permutations
+from unittest.mock import Mock
 from uuid import uuid4
 
 import pytest
 from celery import Celery
 from django.db import connection
+from django.db.migrations.recorder import MigrationRecorder
 from django.test.utils import CaptureQueriesContext
 from django_celery_beat.models import PeriodicTask
 
 from deadletters.base.filters import LetterFilter
-from deadletters.common.scheduled_runs import ROW_HEADER, RUN_HEADER, RunEvent, RunHeader, Step, clean_name, read_header
+from deadletters.common.scheduled_runs import (
+    ROW_HEADER,
+    RUN_HEADER,
+    EventBuffer,
+    RunEvent,
+    RunHeader,
+    Step,
+    clean_name,
+    read_header,
+)
 from deadletters.common.tokens import TOKEN_HEADER
 from deadletters.connectors.base import Batch, ImportedMessage, SourceKind
 from deadletters.connectors.celery import CeleryConnector
@@ -485,3 +496,33 @@ def test_task_waits_for_a_celery_worker_of_this_version(settings):
     entries.update()
 
     assert reload(sync).has_current_workers
+
+
+@pytest.mark.parametrize("changes_function", [True, False])
+def test_old_worker_keeps_sending_and_quietly_holds_back_the_step(monkeypatch, changes_function):
+    monkeypatch.setattr(scheduled_runs, "_events", EventBuffer())
+    monkeypatch.setattr(scheduled_runs, "_retry_at", 0)
+    monkeypatch.setattr(scheduled_runs, "log", log := Mock())
+    (carts,) = report({"carts": SENDS})
+    MigrationRecorder(connection).record_applied("queues", "9999_newer")
+    if changes_function:
+        execute("ALTER FUNCTION deadletters_record_runs RENAME TO deadletters_record_runs_next")
+
+    run_send_task(carts)
+
+    assert InboxMessage.objects.count() == 1
+    assert reload(carts).sent_at is None
+    assert scheduled_runs._events
+    log.warning.assert_not_called()
+
+
+def test_missing_function_of_the_current_schema_is_logged(monkeypatch):
+    monkeypatch.setattr(scheduled_runs, "_events", EventBuffer())
+    monkeypatch.setattr(scheduled_runs, "_retry_at", 0)
+    monkeypatch.setattr(scheduled_runs, "log", log := Mock())
+    (carts,) = report({"carts": SENDS})
+    execute("ALTER FUNCTION deadletters_record_runs RENAME TO missing")
+
+    run_send_task(carts)
+
+    log.warning.assert_called_once()
