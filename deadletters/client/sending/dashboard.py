@@ -34,6 +34,14 @@ class DashboardBusy(DashboardError):
     """The dashboard works, but has asked this source to slow down."""
 
 
+class DashboardMigrating(DashboardError):
+    """The dashboard's database takes no records from this worker, because of an upgrade.
+
+    A heartbeat that raises this has still shown that the worker is alive, but its counts and samples were not stored.
+    The error is not logged, because the worker's check of the database logs what an operator must do.
+    """
+
+
 class Dashboard(Protocol):
     """The destination of a worker's records: the dashboard's HTTP API or its database.
 

@@ -33,7 +33,7 @@ from kombu.entity import Exchange
 from deadletters.client.logs import log
 from deadletters.client.messaging.brokers import get_broker_addresses
 from deadletters.client.sending.backoff import Backoff
-from deadletters.client.sending.dashboard import Dashboard
+from deadletters.client.sending.dashboard import Dashboard, DashboardMigrating
 from deadletters.client.storage.capture import Capture, get_body_bytes
 from deadletters.client.storage.directories import hash_values
 from deadletters.client.storage.spool import BATCH_SIZE, RECORD_ID, Record, Spool, describe, open_own, wrap_damaged
@@ -444,6 +444,8 @@ class Reader:
 
         try:
             self.parking.dashboard.send_parked(records, mark_stored)
+        except DashboardMigrating:
+            return False
         except Exception as error:  # Its text may quote a task's arguments.
             log.warning("Failures stay in the broker's queue %s for now (%s).", self.queue, type(error).__name__)
             return False

@@ -29,7 +29,14 @@ from deadletters.client.messaging.brokers import describe_broker, get_broker_add
 from deadletters.client.messaging.messages import MOVES_CHECK
 from deadletters.client.messaging.routes import build_route_table
 from deadletters.client.sending.backoff import Backoff
-from deadletters.client.sending.dashboard import MAX_HEARTBEAT_SECONDS, Dashboard, DashboardBusy, DashboardError, Status
+from deadletters.client.sending.dashboard import (
+    MAX_HEARTBEAT_SECONDS,
+    Dashboard,
+    DashboardBusy,
+    DashboardError,
+    DashboardMigrating,
+    Status,
+)
 from deadletters.client.sending.parking import Parking
 from deadletters.client.sending.queue_probe import QueueProbe
 from deadletters.client.sending.recoveries import list_own_destinations
@@ -248,6 +255,9 @@ class Reporter(threading.Thread):
             is_finished = self.communicate(is_last_pass=is_last_pass)
         except Exception as error:
             problem = self.handle_error(error)
+            if is_last_pass and isinstance(problem, DashboardMigrating):
+                self.leave_records()
+                return True
             # A stopping worker tries again only if that can help: either records remain, or the dashboard is merely
             # busy and will accept the last heartbeat later.
             is_worth_waiting = isinstance(problem, DashboardBusy) or self.has_unsent_records()
@@ -259,6 +269,12 @@ class Reporter(threading.Thread):
             self.handle_success()
             self.wait_for_work()
         return is_finished
+
+    def leave_records(self) -> None:
+        """Report that the worker has stopped, and leave its records to the worker that replaces it."""
+        self.parking.park(is_last_call=True)  # First, so that the failed tasks can stop counting as running.
+        with suppress(DashboardError):
+            self.send_heartbeat(is_stopped=True)
 
     def wait_for_work(self) -> None:
         """Sleep until a recovered task has an outcome or a claim is due, but for at most `POLL_SECONDS`."""
@@ -543,7 +559,7 @@ class Reporter(threading.Thread):
     def add_problem(self, problem: DashboardError, *, is_unexpected: bool) -> None:
         """Log a problem if it is new, and move it to the end of `problems`, whose last entry the heartbeats report."""
         message = str(problem)
-        if message not in self.problems:
+        if message not in self.problems and not isinstance(problem, DashboardMigrating):
             # Keep an unexpected error's text out of the message. It may quote a task's arguments, which only the
             # dashboard can mask.
             summary = "Reporting has failed." if is_unexpected else problem

@@ -129,3 +129,10 @@ def build_report(place):
             raise
         logging.getLogger(__name__).exception("Out of time")
         report_failure()
+
+
+@shared_task(name="wait_until_fixed")
+def wait_until_fixed():
+    while not is_fixed():
+        threading.Event().wait(0.05)
+    record("finished")

@@ -6,7 +6,7 @@ import pickle
 import signal
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import closing, suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from uuid import uuid4
@@ -15,6 +15,7 @@ import pytest
 from celery import Celery, beat, current_app, signals
 from celery.app.trace import build_tracer
 from django.db import connections
+from django.db.migrations.recorder import MigrationRecorder
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Now
 
@@ -25,10 +26,12 @@ from deadletters.client.messaging.messages import BY_NAME_HEADER, PARAMETERS_HEA
 from deadletters.common.tokens import TOKEN_HEADER, format_token
 from deadletters.connectors import ConnectorError
 from deadletters.connectors.celery import CeleryConnector
+from deadletters.connectors.celery.running import MAX_MISSED_CHECKS
+from deadletters.connectors.celery.standby import OUTDATED
 from deadletters.connectors.importing.importer import run_import
 from deadletters.groups.refingerprint import update_groups
 from deadletters.letters import services
-from deadletters.models import DeadLetter, FailureGroup, Occurrence, RecoveryStatus, SourceWorker
+from deadletters.models import DeadLetter, FailureGroup, Occurrence, RecoveryStatus, SourceWorker, TaskDelivery
 from queues.conf import conf as queues_conf
 from queues.core.outcomes import FailureReason
 from queues.models import OutboxMessage, ServiceInstance
@@ -37,6 +40,7 @@ from queues.workers import circuits
 from queues.workers.wakeups import DRAIN_TASK
 from tests.support.connectors import import_from_source, recover_all, recover_and_drain
 from tests.support.draining import drain
+from tests.support.protocol import check_workers
 from tests.support.urls import get_url
 from tests.support.workers import ROOT, database_url, eventually
 
@@ -113,7 +117,8 @@ class Worker:
         (self.directory / "fixed").touch()
 
     def close(self):
-        os.killpg(self.process.pid, signal.SIGKILL)
+        with suppress(ProcessLookupError):
+            os.killpg(self.process.pid, signal.SIGKILL)
         self.process.wait()
         self.app.close()
         print(self.log.read_text()[-20_000:])  # noqa: T201 - shown if the test fails
@@ -493,3 +498,36 @@ def test_the_spool_of_another_database_is_kept_and_reported(celery, monkeypatch,
 
     assert (list(staging.fetch(None)), staging.capture.uncertain_spools) == ([], [directory])
     assert len(import_from_source()) == 1
+
+
+@pytest.mark.slow
+def test_old_worker_runs_its_tasks_and_leaves_their_failures_to_its_replacement(worker, tmp_path, settings):
+    recorder, newer = MigrationRecorder(connections["default"]), ("queues", "9999_newer")
+    worker.send("wait_until_fixed")
+    eventually(TaskDelivery.objects.running().exists, "the task is reported as running")
+    recorder.record_applied(*newer)
+    try:
+        worker.fix()
+        eventually(lambda: not TaskDelivery.objects.running().exists(), "the task has ended")
+        failed_id = worker.send("unpicklable")
+        worker.send("record", "after")
+        eventually(lambda: worker.get_records() == {"finished", "after"}, "later tasks have run")
+        eventually(SourceWorker.objects.live().filter(warnings__contains=[OUTDATED]).exists, "the heartbeat warns")
+        eventually(lambda: "Replace this process" in worker.log.read_text(), "the worker logs the remedy")
+        worker.process.terminate()
+        assert worker.process.wait(15) == 0
+        assert SourceWorker.objects.get().is_stopped
+        assert not DeadLetter.objects.exists()
+    finally:
+        recorder.record_unapplied(*newer)
+    assert worker.log.read_text().count("later version of Deadletters") == 1
+
+    # The replacement is in a new container, so only the parking queue has the failure.
+    (directory := tmp_path / "replacement").mkdir()
+    with closing(Worker(directory, settings.CELERY_BROKER_URL, settings.CELERY_BROKER_TRANSPORT_OPTIONS)):
+        eventually(DeadLetter.objects.exists, "the failure is imported")
+    check_workers(MAX_MISSED_CHECKS)
+
+    letter = DeadLetter.objects.get()
+    assert str(letter.source_id) == failed_id
+    assert letter.occurrences.count() == 1
