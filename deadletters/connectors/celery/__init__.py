@@ -1,7 +1,8 @@
 """Celery's tasks and workers, as the dashboard sees them, and the Celery connector. See `docs/how-to/celery.md`.
 
 - `connector` is for workers that share the dashboard's database. The other modules also serve workers that report over
-  HTTP.
+  HTTP, except for `standby`.
+- `standby` has the few writes that such a worker still makes during an upgrade.
 - `task_messages`, `broker_tasks` and `calls` read Celery's message formats.
 - `heartbeats` and `task_counts` store what workers report about themselves. `workers` and `task_queues` query it.
 - `queue_coverage` lists a source's queues, and `queue_probes` has its workers measure them.
