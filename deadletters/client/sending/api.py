@@ -125,6 +125,8 @@ class API:
             message = f"The dashboard at {self.url} cannot be reached ({excerpt(str(error), 200)})."
             error_class = ConnectionLost if isinstance(error, ConnectionError | ssl.SSLError) else RequestFailed
             raise error_class(f"{message} Check DEADLETTERS_URL.") from None
+        if response.status == HTTPStatus.SERVICE_UNAVAILABLE:
+            self.connection.close()  # During an upgrade, a new connection may reach a server that has been replaced.
         if response.status != HTTPStatus.OK:
             raise self._explain(response)
         with suppress(ValueError, RecursionError):
