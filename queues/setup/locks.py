@@ -7,7 +7,7 @@ stall all the others. `run_with_retries` waits only briefly, lets the other quer
 import re
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 
 from django.core.management import CommandError
 from django.db import DEFAULT_DB_ALIAS, DatabaseError, OperationalError, connections, transaction
@@ -62,13 +62,7 @@ def run_with_retries[T](
     is_retry = False
     while True:
         try:
-            if not is_atomic:
-                return function()
-            with transaction.atomic(using=connection.alias), connection.cursor() as cursor:
-                if is_retry:
-                    with suppress(DatabaseError), transaction.atomic(using=connection.alias):
-                        cursor.execute(_INTERRUPT_AUTOVACUUM)
-                cursor.execute(f"SET LOCAL lock_timeout = '{LOCK_TIMEOUT_SECONDS}s'")  # LOCAL is safe with PgBouncer.
+            with _limit_lock_waits(connection, is_retry=is_retry) if is_atomic else nullcontext():
                 return function()
         except DatabaseError as error:
             if not _is_lock_error(error) or time.monotonic() >= deadline:
@@ -79,6 +73,16 @@ def run_with_retries[T](
             log.warning("migrate_waits_for_lock", step=action, limit_seconds=PATIENCE_SECONDS)
         is_retry = True
         time.sleep(RETRY_SECONDS)
+
+
+@contextmanager
+def _limit_lock_waits(connection: BaseDatabaseWrapper, *, is_retry: bool) -> Iterator[None]:
+    with transaction.atomic(using=connection.alias), connection.cursor() as cursor:
+        if is_retry:
+            with suppress(DatabaseError), transaction.atomic(using=connection.alias):
+                cursor.execute(_INTERRUPT_AUTOVACUUM)
+        cursor.execute(f"SET LOCAL lock_timeout = '{LOCK_TIMEOUT_SECONDS}s'")  # LOCAL is safe with PgBouncer.
+        yield
 
 
 def _is_lock_error(error: DatabaseError) -> bool:

@@ -255,13 +255,7 @@ class Reporter(threading.Thread):
             is_finished = self.communicate(is_last_pass=is_last_pass)
         except Exception as error:
             problem = self.handle_error(error)
-            if is_last_pass and isinstance(problem, DashboardMigrating):
-                self.leave_records()
-                return True
-            # A stopping worker tries again only if that can help: either records remain, or the dashboard is merely
-            # busy and will accept the last heartbeat later.
-            is_worth_waiting = isinstance(problem, DashboardBusy) or self.has_unsent_records()
-            if is_last_pass and (problem.is_permanent or not is_worth_waiting):
+            if is_last_pass and self.give_up_if_futile(problem):
                 return True
             time.sleep(IDLE_CHECK_SECONDS if isinstance(error, DashboardError) else POLL_SECONDS)
             return False
@@ -270,11 +264,19 @@ class Reporter(threading.Thread):
             self.wait_for_work()
         return is_finished
 
-    def leave_records(self) -> None:
-        """Report that the worker has stopped, and leave its records to the worker that replaces it."""
-        self.parking.park(is_last_call=True)  # First, so that the failed tasks can stop counting as running.
-        with suppress(DashboardError):
-            self.send_heartbeat(is_stopped=True)
+    def give_up_if_futile(self, problem: DashboardError) -> bool:
+        """Return True if a stopping worker would gain nothing from another attempt.
+
+        During an upgrade, the worker first reports that it has stopped, and leaves its records to its replacement.
+        """
+        if isinstance(problem, DashboardMigrating):
+            self.parking.park(is_last_call=True)  # First, so that the failed tasks can stop counting as running.
+            with suppress(DashboardError):
+                self.send_heartbeat(is_stopped=True)
+            return True
+        # A dashboard that is merely busy will accept the last heartbeat later.
+        is_worth_waiting = isinstance(problem, DashboardBusy) or self.has_unsent_records()
+        return problem.is_permanent or not is_worth_waiting
 
     def wait_for_work(self) -> None:
         """Sleep until a recovered task has an outcome or a claim is due, but for at most `POLL_SECONDS`."""

@@ -502,6 +502,18 @@ def watch_uploads(proxy, answer=lambda kinds: None):
     return uploads
 
 
+@pytest.mark.parametrize(("status", "is_kept"), [(429, True), (503, False)])
+def test_connection_to_an_unavailable_server_is_not_reused(proxy, status, is_kept):
+    proxy.before = lambda path, body: (status, b"")
+    api = API(f"{proxy.url}/api/v1/", "token", None)
+
+    with closing(api.connection):
+        with pytest.raises(DashboardError):
+            api.post("heartbeats", {}, "source")
+
+        assert (api.connection.sock is not None) == is_kept
+
+
 @pytest.mark.parametrize("status", [429, 503])
 def test_retry_after_is_read_as_seconds_or_as_a_date_on_the_servers_clock(start, proxy, status):
     service, proxy.before = start(), lambda path, body: (status, b"")
