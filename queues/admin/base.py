@@ -89,7 +89,9 @@ class ReadOnlyAdmin(_Admin):
     def urls(self) -> list[URLPattern]:
         """The result of `get_urls`, including the URLs that a subclass adds, with each view guarded for upgrades."""
         return [
-            URLPattern(url.pattern, guard_view(url.callback), url.default_args, url.name) if url.callback else url
+            URLPattern(url.pattern, guard_view(url.callback), url.default_args, url.name)
+            if isinstance(url, URLPattern)
+            else url  # A subclass may add an include().
             for url in self.get_urls()
         ]
 

@@ -118,7 +118,7 @@ def _skip(migration: Migration, using: str) -> None:
     def delete_record(*_: object) -> None:  # Django is about to record the migration a second time.
         MigrationRecorder(connections[using]).record_unapplied(migration.app_label, migration.name)
 
-    migration.atomic = True
+    migration.atomic = True  # type: ignore[misc]
     migration.operations = [SeparateDatabaseAndState([RunPython(delete_record, RunPython.noop)], migration.operations)]
 
 

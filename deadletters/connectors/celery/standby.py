@@ -77,7 +77,7 @@ class Standby:
 
         The stored `checks` lack `scheduled_runs.CAPABILITY`, so that runs which go unrecorded do not count as missed.
         """
-        fields = {name: status.get(name, default) for name, default in _DEFAULTS.items()}
+        fields: Status = {name: status.get(name, default) for name, default in _DEFAULTS.items()}
         fields["warnings"] = [warning, *(text for text in fields["warnings"] if text not in (OUTDATED, NOT_MIGRATED))]
         execute(_HEARTBEAT_SQL, clean_status(fields) | {"source": self.source, "worker_id": status["worker_id"]})
 
