@@ -150,7 +150,7 @@ class HostProject:
         """Run SQL in the project's database. This is much faster than `evaluate`, so use it for polling."""
         with psycopg.connect(get_conninfo(self.database)) as connection:
             cursor = connection.execute(statement, params)
-            return cursor.fetchall() if cursor.description else []
+            return [] if cursor.description is None else cursor.fetchall()
 
     def run_guide(self, title: str, page: str) -> str:
         """Run the `python` commands in a guide's code block, and return their standard error."""

@@ -24,6 +24,12 @@ try:
 except CommandError as error:
     result = str(error)
 """
+PUBLISH_INVALID = """
+from mysite.celery import app
+
+with app.producer_or_acquire() as producer:
+    producer.publish("A message without a type", exchange="", routing_key="steps")
+"""
 
 
 def test_previous_release_sends_throughout_the_upgrade_and_the_way_back(new_host):
@@ -44,6 +50,9 @@ def test_previous_release_sends_throughout_the_upgrade_and_the_way_back(new_host
         stop(*background)
         site.use(ROOT).manage("migrate")
         site.wait_for_probe()
+        site.use(previous).evaluate(PUBLISH_INVALID)
+        rejected = "SELECT 1 FROM wh_dead_letters WHERE source_table = 'broker'"
+        eventually(lambda: new_host.query(rejected), "`queues receive` has stored the invalid message as a letter")
 
         # An old deploy script runs the previous release's `migrate`.
         new_schema = dump_schema(new_host.database)
