@@ -210,6 +210,17 @@ def test_only_messages_of_the_same_product_share_a_stream(load):
     assert InboxMessage.objects.values("stream_id").distinct().count() == 2
 
 
+def test_message_for_now_waits_behind_one_for_tomorrow(load):
+    load("Reindex", guide="bursts.md")
+    send("search.Reindex", {"product_id": 7}, stream="search-7", delay=timedelta(days=1))
+    send("search.Reindex", {"product_id": 7}, stream="search-7")
+
+    assert testing.drain().counts == {}
+
+    advance(hours=25)
+    assert testing.drain().counts == {"success": 1, "superseded": 1}
+
+
 def test_id_of_a_finished_message_drops_a_later_message_of_its_type(load):
     load("Reindex", guide="bursts.md")
     receipt = send("search.Reindex", {"product_id": 7}, message_id=uuid4())
