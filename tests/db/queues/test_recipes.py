@@ -19,6 +19,8 @@ from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.models.recovery import PolicyMode
 from queues import Terminal, handles, send, testing
 from queues.core.outcomes import FailureReason
+from queues.core.sources import INBOX
+from queues.drainer import drain_inline
 from queues.models import InboxMessage
 from tests.support.clock import advance
 from tests.support.deploys import ORDER, Shop
@@ -490,6 +492,45 @@ def test_last_step_is_sent_once_after_the_failed_part_is_recovered(load, operato
     testing.drain()
 
     assert last_steps.count() == 1
+
+
+@pytest.fixture
+def long_job(load):
+    """Start the recipe's job, with 250 products whose primary keys count from 1."""
+    recipe = load("Long job", guide="throughput.md")
+    recipe.Product.objects.bulk_create(recipe.Product(pk=pk) for pk in range(1, 251))
+    send("search.IndexProducts", {"after": 0})
+    return recipe
+
+
+def list_indexed_ids(recipe):
+    return [call.args[0].pk for call in recipe.search.index.call_args_list]
+
+
+def test_long_job_continues_with_its_next_part_after_a_deploy(long_job, settings):
+    drain_inline(INBOX, should_stop=lambda: long_job.search.index.called)
+    assert list_indexed_ids(long_job) == list(range(1, 101))
+
+    settings.QUEUES = {**settings.QUEUES, "GENERATION": "next"}
+    testing.drain()
+
+    assert list_indexed_ids(long_job) == list(range(1, 251))
+    assert not InboxMessage.objects.exists()
+
+
+def test_long_job_repeats_only_its_failed_part_once_that_is_recovered(long_job, operator):
+    def fail_in_second_part(product):
+        if product.pk == 150:
+            raise Terminal("No such field")
+
+    long_job.search.index.side_effect = fail_in_second_part
+    assert testing.drain().counts == {"success": 1, "terminal": 1}
+
+    long_job.search.index.side_effect = None
+    services.recover(dead_letter_id=DeadLetter.objects.get().pk, user=operator)
+    testing.drain()
+
+    assert list_indexed_ids(long_job) == [*range(1, 151), *range(101, 251)]
 
 
 def test_decorator_below_handles_runs_around_the_handler():
