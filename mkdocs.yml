@@ -98,6 +98,7 @@ nav:
       - reference/protocol.md
   - Reference:
       - limits.md
+      - threat-model.md
       - performance.md
       - reference/settings.md
       - reference/commands.md

@@ -161,7 +161,7 @@ def test_searches_of_letters_do_the_same_work_for_a_masked_value_or_a_part_of_on
     if is_indexed:
         update_index()
     page = signed_in(user)
-    # These look up a subject by its whole stored ID, which SECURITY.md lists as an exception.
+    # These look up a subject by its whole stored ID, which docs/threat-model.md lists as an exception.
     subject_searches = [
         (page, "/search?q={}"),
         (page, "/subjects/?q={}"),

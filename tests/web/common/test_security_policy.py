@@ -1,4 +1,4 @@
-"""Promises of SECURITY.md that the tests of their features do not show. GUARANTEES.md lists the other tests."""
+"""Promises of docs/threat-model.md that the tests of their features do not show. GUARANTEES.md lists the others."""
 
 import sys
 from uuid import uuid4
