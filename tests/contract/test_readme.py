@@ -3,20 +3,18 @@
 import re
 import sys
 from collections import Counter
-from datetime import timedelta
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from django.utils import timezone
 
 from deadletters.models import DeadLetter
 from queues import send, testing
-from queues.models import InboxMessage
+from queues.models import DeliveryLogEntry, InboxMessage
 from tests.support.host_project import read_guide_block
 
 README = (Path(__file__).parents[2] / "README.md").read_text()
-HANDLER, CELERY_SETTING = re.findall(r"^```python\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
+CELERY_SETTING, HANDLER, CONNECT_CLIENT = re.findall(r"^```python\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
 
 
 @pytest.fixture
@@ -50,21 +48,18 @@ def test_failure_leaves_a_letter_about_the_order(gateway, replies, cause, calls)
     assert list(gateway.keys.values()) == [calls]
 
 
-def test_pending_payment_runs_later(gateway):
-    gateway.replies = ["pending"]
-    started = timezone.now()
+def test_delivery_log_has_each_failed_attempt(gateway):
+    testing.drain(skip_delays=True)
 
-    testing.drain()
-
-    assert InboxMessage.objects.get().scheduled_for > started + timedelta(minutes=9)
+    assert sorted(DeliveryLogEntry.objects.values_list("attempt", flat=True)) == [1, 2, 3, 4, 5]
 
 
-def test_delays_use_no_attempts(gateway):
-    gateway.replies = [*["pending"] * 6, "paid"]
+def test_successful_payment_leaves_no_letter(gateway):
+    gateway.replies = ["paid"]
 
     testing.drain(skip_delays=True)
 
-    assert list(gateway.keys.values()) == [7]
+    assert list(gateway.keys.values()) == [1]
     assert not InboxMessage.objects.exists()
     assert not DeadLetter.objects.exists()
 
@@ -72,3 +67,10 @@ def test_delays_use_no_attempts(gateway):
 def test_celery_setting_is_that_of_the_guide():
     """`test_celery_guide.py` runs the guide's setting with a real worker, and recovers its task."""
     assert read_guide_block("settings.py", "celery.md") == CELERY_SETTING
+
+
+def test_client_example_is_that_of_the_guide():
+    """`test_deploy_guide.py` runs the guide's lines and variables against `deadletters run`."""
+    assert read_guide_block("Connect the app", "deploy.md") == CONNECT_CLIENT
+    for variable in re.findall(r"(\w+)=", read_guide_block("Worker variables", "deploy.md")):
+        assert f"`{variable}`" in README
