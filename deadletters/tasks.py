@@ -33,7 +33,7 @@ def dispatch_runs(task: Task) -> None:
 
     # If this process has no free database connection, the periodic job "dispatch runs" advances the runs later.
     with suppress(NoFreeConnection), connect_for_periodic_work():
-        if schema.may_work() and advance_runs():
+        if advance_runs(may_continue=schema.may_work):  # This task has no lease for which `migrate` could wait.
             wakeups.send(DISPATCHER)
     if not task.request.called_directly:
         # Celery beat's tasks check for due messages and periodic jobs, but they can get stuck in the broker behind many

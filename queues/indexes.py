@@ -36,7 +36,11 @@ class DropIndex(RemoveIndex):
 
 def _replace_index(editor: BaseDatabaseSchemaEditor, model: type[Model], name: str) -> None:
     """Drop the index `name` if it exists, and then build it if `model` declares it."""
-    concurrently = not editor.connection.in_atomic_block
+    with editor.connection.cursor() as cursor:
+        cursor.execute("SELECT pg_relation_size(to_regclass(%s)) = 0", [editor.quote_name(model._meta.db_table)])
+        (is_unused,) = cursor.fetchone()
+    # A concurrent build waits for every open transaction, which a first installation need not do.
+    concurrently = not is_unused and not editor.connection.in_atomic_block
     editor.execute(f"DROP INDEX {'CONCURRENTLY' if concurrently else ''} IF EXISTS {editor.quote_name(name)}")
     for index in model._meta.indexes:
         if index.name == name:

@@ -20,6 +20,11 @@ from queues.routers import list_app_labels
 
 MIGRATE_LOCK = 0x7175_6575_6573_6D67
 """The key of the advisory lock that `migrate` holds while it changes our schema. It is "queuesmg" in ASCII."""
+NEWER_ADVICE = "A later version of Deadletters has migrated the database. Nothing was changed. Use that version."
+
+# The release that has installed the SQL functions, or ''. It differs from the migrations between the two steps of a
+# rollback. Calling the function would be an error where it is missing, so this reads the name from its body.
+_FUNCTIONS_VERSION = "coalesce(split_part(pg_get_functiondef(to_regproc('queues_get_version')), '''', 2), '')"
 
 
 @cache  # An upgrade in place replaces the files, but not the code that is running.
@@ -44,15 +49,9 @@ def _build_arrays(app_labels: tuple[str, ...]) -> tuple[str, str]:
 
 
 def build_newer_condition() -> str:
-    """Return an SQL condition that is true if a later release has changed the schema.
-
-    After that release's migrations have been reversed, its SQL functions remain until this release's `migrate` has run.
-    The body of the function `queues_get_version` shows whose they are.
-    """
+    """Return an SQL condition that is true if a later release has changed the tables or the functions."""
     applied, known = _build_arrays(tuple(list_app_labels()))
-    return f"""(NOT {applied} <@ {known} OR EXISTS (
-        SELECT FROM pg_proc WHERE oid = to_regproc('queues_get_version')
-           AND split_part(prosrc, '''', 2) COLLATE "C" > {quote(get_version())}))"""
+    return f"""(NOT {applied} <@ {known} OR {_FUNCTIONS_VERSION} COLLATE "C" > {quote(get_version())})"""
 
 
 def is_newer() -> bool:
@@ -62,13 +61,12 @@ def is_newer() -> bool:
 
 def _build_current_condition() -> str:
     applied, known = _build_arrays(tuple(list_app_labels()))
-    return (
-        f"(SELECT applied <@ known AND applied @> known FROM (SELECT {applied}, {known} OFFSET 0) m (applied, known))"
-    )
+    return f"""(SELECT applied <@ known AND applied @> known AND {_FUNCTIONS_VERSION} = {quote(get_version())}
+                  FROM (SELECT {applied}, {known} OFFSET 0) m (applied, known))"""
 
 
 def is_current() -> bool:
-    """Return True if the database has exactly the migrations of this code."""
+    """Return True if the database has exactly the migrations and the functions of this release."""
     return bool(fetch_value(f"SELECT {_build_current_condition()}"))
 
 

@@ -76,20 +76,34 @@ def before_migrate(using: str, plan: Sequence[tuple[Migration, bool]], apps: App
     if has_disabled_migrations and is_first_install:
         _create_tables(connection, labels, [migration for migration, _is_backwards in plan])
         return
-    if using == DEFAULT_DB_ALIAS and any(migration.app_label in labels for migration, _is_backwards in plan):
+    _reject_reversal_of_host(plan, labels)
+    ours = [migration for migration, _is_backwards in plan if migration.app_label in labels]
+    if using == DEFAULT_DB_ALIAS and ours:
+        if not is_first_install and not all(migration.atomic for migration in ours):
+            pausing.wait_for_open_transactions()
         _begin_pause(plan[0][0])
         applied = _list_applied(using)  # Another `migrate` may have run in the meantime.
-    remaining = []
-    for migration, is_backwards in plan:
-        if ((migration.app_label, migration.name) in applied) == is_backwards or migration.replaces:
-            remaining.append((migration, is_backwards))
-        else:
-            _skip(migration, using)
+    remaining = _skip_finished(plan, applied, using)
     try:
         _extend_plan(connection, labels, applied, remaining, apps)
     except BaseException:
         end_pause()
         raise
+
+
+def _reject_reversal_of_host(plan: Sequence[tuple[Migration, bool]], labels: Collection[str]) -> None:
+    """Refuse a rollback that would also unapply the host project's migrations, and so drop its tables or columns.
+
+    `makemigrations` makes a foreign key to one of our models depend on our latest migration.
+    """
+    backwards = [migration for migration, is_backwards in plan if is_backwards]
+    ours = [migration for migration in backwards if migration.app_label in labels]
+    of_host = [str(migration) for migration in backwards if migration.app_label not in labels]
+    if ours and of_host and not any(migration.initial for migration in ours):
+        raise CommandError(
+            f"This would also unapply migrations of your project, which depend on ours: {_join(of_host, limit=50)}.\n"
+            "Nothing was changed. Make them depend on our 0001_initial, or unapply them yourself. Then migrate again."
+        )
 
 
 def _begin_pause(planned: Migration) -> None:
@@ -112,14 +126,24 @@ def end_pause() -> None:
         _end_pause = None
 
 
-def _skip(migration: Migration, using: str) -> None:
-    """Keep a planned migration that another `migrate` has already run from changing the database again."""
+def _skip_finished(
+    plan: Sequence[tuple[Migration, bool]], applied: Collection[tuple[str, str]], using: str
+) -> list[tuple[Migration, bool]]:
+    """Keep the planned migrations that another `migrate` has already run from running again. Return the others."""
 
-    def delete_record(*_: object) -> None:  # Django is about to record the migration a second time.
-        MigrationRecorder(connections[using]).record_unapplied(migration.app_label, migration.name)
+    def delete_record(key: tuple[str, str], *_: object) -> None:  # Django is about to record it a second time.
+        MigrationRecorder(connections[using]).record_unapplied(*key)
 
-    migration.atomic = True  # type: ignore[misc]
-    migration.operations = [SeparateDatabaseAndState([RunPython(delete_record, RunPython.noop)], migration.operations)]
+    remaining = []
+    for migration, is_backwards in plan:
+        key = (migration.app_label, migration.name)
+        if (key in applied) == is_backwards or migration.replaces:
+            remaining.append((migration, is_backwards))
+        else:
+            forget = RunPython(partial(delete_record, key), RunPython.noop)
+            migration.operations = [SeparateDatabaseAndState([forget], migration.operations)]
+            migration.atomic = True  # type: ignore[misc]
+    return remaining
 
 
 def _extend_plan(

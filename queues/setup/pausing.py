@@ -6,8 +6,9 @@ still theirs.
 """
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 
 from django.core.management import CommandError
 from django.db import connection
@@ -50,6 +51,14 @@ SELECT format('the worker %%s on %%s, which is too old to pause and must be stop
    AND metadata ?| '{celery_queues, sources}' AND NOT metadata ? 'worker' AND NOT metadata @> '{"is_stopped": true}'
  LIMIT %(limit)s
 """
+# The transactions that have a snapshot. Autovacuum has no user, and an index does not wait for it.
+_TRANSACTIONS_SQL = """
+SELECT format('the transaction of the PostgreSQL process %s (%s)', a.pid, concat_ws(', ', a.usename,
+              nullif(a.application_name, ''))) AS name, l.virtualxid
+  FROM pg_stat_activity a JOIN pg_locks l ON l.pid = a.pid AND l.virtualxid = l.virtualtransaction
+ WHERE a.datname = current_database() AND a.pid <> pg_backend_pid() AND a.usesysid IS NOT NULL
+   AND a.backend_xmin IS NOT NULL
+"""
 
 
 @contextmanager
@@ -63,22 +72,37 @@ def pause_work() -> Iterator[None]:
         applied = MigrationRecorder(connection).applied_migrations()
         # `migrate --fake` records migrations without creating their tables.
         if ("queues", "0001_initial") in applied and "wh_inbox" in connection.introspection.table_names():
-            _wait_for_running_work(has_old_workers=FIRST_PAUSING_MIGRATION not in applied)
+            _wait_for(partial(_list_running_work, has_old_workers=FIRST_PAUSING_MIGRATION not in applied))
         yield
 
 
-def _wait_for_running_work(*, has_old_workers: bool) -> None:
+def wait_for_open_transactions() -> None:
+    """Wait for the transactions that would hold up a concurrent change of an index, such as that of a dump.
+
+    Such a change has no timeout. This wait has one, and comes before the workers pause and before anything changes.
+    """
+    if connection.in_atomic_block:
+        return
+    at_start = set(fetch_all(_TRANSACTIONS_SQL))
+    _wait_for(lambda: [row.name for row in fetch_all(_TRANSACTIONS_SQL) if row in at_start])
+
+
+def _list_running_work(*, has_old_workers: bool) -> list[str]:
     params = {"has_old_workers": has_old_workers, "timeout": conf().instance_timeout_seconds, "limit": MAX_NAMED}
+    rows = locks.run_with_retries(connection, "Waiting for workers", partial(fetch_all, _RUNNING_SQL, params))
+    return [name for (name,) in rows]
+
+
+def _wait_for(list_running: Callable[[], list[str]]) -> None:
     deadline = time.monotonic() + locks.PATIENCE_SECONDS
     has_logged = False
-    while rows := locks.run_with_retries(connection, "Waiting for workers", lambda: fetch_all(_RUNNING_SQL, params)):
-        running = "; ".join(name for (name,) in rows)
+    while running := "; ".join(list_running()):
         if time.monotonic() >= deadline:
             raise CommandError(
                 f"After {locks.PATIENCE_SECONDS} seconds, these are still running: {running}.\n"
-                "Nothing was changed, and the workers resume. Wait for them or stop them. Then migrate again."
+                "Nothing was changed, and the workers carry on. Wait for these or stop them. Then migrate again."
             )
         if not has_logged:
-            log.warning("migrate_waits_for_workers", running=running, limit_seconds=locks.PATIENCE_SECONDS)
+            log.warning("migrate_waits", running=running, limit_seconds=locks.PATIENCE_SECONDS)
             has_logged = True
         time.sleep(POLL_SECONDS)

@@ -98,14 +98,12 @@ class Rehearsal:
     Attributes:
         port: The web server that gets the requests, as a load balancer would choose it.
         statuses: The HTTP statuses that each page has returned, in order.
-        creates_letters: Whether a probe also calls `move_to_dead_letters`. The next call catches up on skipped ones.
     """
 
     host: HostProject
     port: int = 0
     session_id: str = ""
     probe_count: int = 0
-    creates_letters: bool = True
     statuses: defaultdict[str, list[int]] = field(default_factory=lambda: defaultdict(list))
     prober: Future[None] = field(init=False)
 
@@ -179,8 +177,7 @@ class Rehearsal:
             assert self.request(f"/send/{self.probe_count}") == 200
             sender.execute(SEND_STEP, [Jsonb(["sql", self.probe_count])])
             sender.execute(documented_insert)
-            if self.creates_letters:
-                owner.execute(documented_move)
+            owner.execute(documented_move)
             for path in (HOST_PAGE, HEALTHZ, READYZ, DASHBOARD):
                 self.statuses[path].append(self.request(path))
             self.probe_count += 1

@@ -40,6 +40,7 @@ from deadletters.connectors.remote import pace
 from deadletters.connectors.transport import find_token_secrets, load_letters
 from deadletters.models import DeadLetter, RecoveryStatus, RemoteSource, SourceWorker
 from deadletters.models.reception import HEARD_UNTIL
+from queues import schema
 from queues.conf import conf
 from queues.core.attempts import Event
 from queues.core.dead_letters import REMOTE_PREFIX
@@ -126,6 +127,8 @@ def claim(
                 [source, worker_id, queue_names, broker_names, min(limit, MAX_CLAIM_SIZE), MAX_CLAIM_BYTES, *waits],
             )
         )
+        if expired_by_id and not schema.may_work():  # `migrate` has stopped new claims.
+            return []
     if not expired_by_id:
         return []
 

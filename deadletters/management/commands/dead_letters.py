@@ -39,6 +39,7 @@ from deadletters.management.subcommands import (
     triage,
 )
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, UsageError
+from queues import schema
 from queues.management.interrupts import explain_interrupt
 from queues.routers import list_app_labels
 
@@ -80,6 +81,7 @@ class Command(BaseCommand):
         try:
             _check_encoding(options)
             clean_reason(options.get("comment") or "")  # Refuse a long comment before any question or slow work.
+            _check_schema(options)
             with explain_interrupt():
                 exit_code = options["handler"](context)
         except BrokenPipeError:
@@ -102,6 +104,12 @@ class Command(BaseCommand):
             raise CommandError(escape_controls(str(exc))) from exc
         if exit_code != SUCCESS:
             raise SystemExit(exit_code)
+
+
+def _check_schema(options: Mapping[str, object]) -> None:
+    # A replay needs none of our tables.
+    if options["handler"] is not replay.handle_replay and schema.is_newer():
+        raise CommandError(schema.NEWER_ADVICE)
 
 
 def _check_encoding(options: Mapping[str, object]) -> None:

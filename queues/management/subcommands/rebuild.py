@@ -20,6 +20,7 @@ from django.core.management.base import BaseCommand, CommandError
 from django.db import OperationalError
 from tqdm import tqdm
 
+from queues import schema
 from queues.core.calling import guard_replay
 from queues.core.messages import stream_uuid
 from queues.core.registry import registry
@@ -53,6 +54,8 @@ class Command(BaseCommand):
         scope.add_argument("--resume", action="store_true", help="resume, even if another build started the rebuild")
 
     def handle(self, *args: Any, **options: Any) -> None:
+        if schema.is_newer():
+            raise CommandError(schema.NEWER_ADVICE)
         name = options["perspective"]
         # Store this build's perspectives in the database, and load their primary keys into `perspective_keys`.
         subscribe()

@@ -22,10 +22,11 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.preview import build_preview
 from queues.db import fetch_all
 from queues.models import OutboxMessage, SourcePause
+from queues.schema import MIGRATE_LOCK
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.draining import drain
 from tests.support.factories import create_run
-from tests.support.locking import run_concurrently
+from tests.support.locking import open_connection, run_concurrently
 from tests.support.protocol import RemoteWorker, acknowledgement, failure, pass_time, receipt, retry
 from tests.support.runs import SINGLE_BATCH, start_run
 from tests.support.unrelated import own
@@ -349,3 +350,12 @@ def test_empty_claim_makes_few_queries(worker, django_assert_max_num_queries):
     worker.claim()
     with django_assert_max_num_queries(8):  # Three of them are needed only within the test's transaction.
         worker.claim()
+
+
+@pytest.mark.usefixtures("letter")
+def test_recovery_is_not_claimed_while_migrate_runs(worker):
+    with open_connection() as migrate:
+        migrate.execute("SELECT pg_advisory_xact_lock(%s)", [MIGRATE_LOCK])
+        assert worker.claim() == []
+
+    assert len(worker.claim()) == 1

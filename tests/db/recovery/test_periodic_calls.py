@@ -68,7 +68,7 @@ def test_calls_that_keep_failing_reach_no_limit_but_call_an_operator_after_the_h
         fail_calls(worker, [str(number)])
         timeline.check()
         timeline.wait(5)
-        fail_canary(worker, after=MINUTE)
+        fail_canary(worker, after=0 * MINUTE)
 
     assert [(minute, each.needs_person) for minute, each in timeline.sent["default"]] == [(0, False), (60, True)]
 

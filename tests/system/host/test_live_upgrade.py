@@ -63,14 +63,14 @@ def test_previous_release_sends_throughout_the_upgrade_and_the_way_back(new_host
         background = site.start_worker(ROOT, "current"), site.start_beat(ROOT)
         site.wait_for_work(ROOT)
 
-        # The way back. Between its two commands, the new functions cannot create letters in the old table.
-        site.creates_letters = False
+        # The way back.
         stop(*background)
         site.wait_for_probe()
         site.use(ROOT).manage("migrate", "queues", previous_release.LAST_MIGRATION)
         site.wait_for_probe()
+        site.use(previous).evaluate(PUBLISH_INVALID.replace("A message", "Another message"))
+        eventually(lambda: len(new_host.query(rejected)) == 2, "the second invalid message is a letter")
         site.use(previous).manage("migrate")
-        site.creates_letters = True
         site.start_worker(previous, "rolled-back")
         site.start_beat(previous)
         site.wait_for_work(previous)

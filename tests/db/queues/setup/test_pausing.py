@@ -49,7 +49,15 @@ def reversed_migration():
     MigrationRecorder(connection).record_applied("queues", schema.get_version())
 
 
-OBSTACLES = [running_migrate, later_migration, reversed_migration]
+@contextmanager
+def later_functions():
+    define = "CREATE OR REPLACE FUNCTION queues_get_version() RETURNS text LANGUAGE sql AS $$ SELECT '{}' $$"
+    execute(define.format("9999_later"))
+    yield
+    execute(define.format(schema.get_version()))
+
+
+OBSTACLES = [running_migrate, later_migration, reversed_migration, later_functions]
 
 
 @pytest.mark.parametrize("stream", [None, "order-1"])
@@ -77,7 +85,7 @@ def test_periodic_jobs_wait(obstacle):
 
     with obstacle():
         job_runner.start_runs(states)
-        with pytest.raises(CommandError, match="No job was run"):
+        with pytest.raises(CommandError, match=r"No job was run|A later version"):
             call_command("dead_letters", "run-scheduled")
         assert calls == []
     job_runner.start_runs(states)
@@ -145,6 +153,30 @@ def test_only_workers_that_cannot_pause_must_be_stopped(metadata, is_waited_for)
 
     with pytest.raises(CommandError, match="must be stopped") if is_waited_for else nullcontext(), pausing.pause_work():
         pass
+
+
+@pytest.mark.parametrize("arguments", [["dead_letters", "recount"], ["queues", "rebuild", "totals"]], ids=" ".join)
+def test_commands_refuse_a_newer_schema(arguments):
+    with later_migration(), pytest.raises(CommandError, match="A later version"):
+        call_command(*arguments)
+
+
+def test_rollback_that_would_unapply_a_migration_of_the_host_is_refused():
+    plan = [(Migration("0002_tickets", "shop"), True), (Migration(schema.get_version(), "queues"), True)]
+
+    with pytest.raises(CommandError, match=r"shop\.0002_tickets"):
+        migrating.before_migrate("default", plan, apps=None)
+
+
+@pytest.mark.django_db(transaction=True)
+def test_transaction_that_would_hold_up_an_index_is_named():
+    with open_connection() as other:
+        other.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SET application_name = 'a dump'")
+        pausing.wait_for_open_transactions()
+        other.execute("SELECT FROM auth_user")
+
+        with pytest.raises(CommandError, match="a dump"):
+            pausing.wait_for_open_transactions()
 
 
 @pytest.mark.django_db(transaction=True)
