@@ -116,19 +116,7 @@ def claim(
         leased_rows = _get_rows(source).filter(lease_token=claim_id, instance_id=worker_id)
         expired_by_id = dict.fromkeys(_lock(leased_rows), False)
     if not expired_by_id:
-        queue_names = list(filter(is_storable_text, destinations))
-        broker_names = list(filter(is_storable_text, brokers))
-        # The SQL function uses these durations to decide whether an earlier claim has expired, because its worker has
-        # been silent for too long (`get_max_silence`) or because the claim is too old (`PATIENCE`).
-        waits = [conf().lease, pace.get_max_silence(), pace.PATIENCE]
-        expired_by_id = dict(
-            fetch_all(
-                "SELECT * FROM deadletters_lock_claimable(%s, %s, %s::text[], %s::text[], %s, %s, %s, %s, %s)",
-                [source, worker_id, queue_names, broker_names, min(limit, MAX_CLAIM_SIZE), MAX_CLAIM_BYTES, *waits],
-            )
-        )
-        if expired_by_id and not schema.may_work():  # `migrate` has stopped new claims.
-            return []
+        expired_by_id = _lock_claimable(source, worker_id, destinations, brokers, limit)
     if not expired_by_id:
         return []
 
@@ -327,6 +315,22 @@ def _is_awaited() -> Q:
     # letter catches up when the recovery's outcome is recorded.
     letters = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"), cycle__lt=OuterRef("cycle"))
     return Q(Exists(letters.filter(recovery_status=RecoveryStatus.RECOVERING)))
+
+
+def _lock_claimable(
+    source: str, worker_id: UUID, destinations: Sequence[str], brokers: Sequence[str], limit: int
+) -> dict[UUID, bool]:
+    """Lock the outbox rows that a worker may claim. Map each to whether an earlier claim's lease on it has expired."""
+    queue_names = list(filter(is_storable_text, destinations))
+    broker_names = list(filter(is_storable_text, brokers))
+    # The SQL function uses these durations to decide whether an earlier claim has expired, because its worker has been
+    # silent for too long (`get_max_silence`) or because the claim is too old (`PATIENCE`).
+    waits = [conf().lease, pace.get_max_silence(), pace.PATIENCE]
+    rows = fetch_all(
+        "SELECT * FROM deadletters_lock_claimable(%s, %s, %s::text[], %s::text[], %s, %s, %s, %s, %s)",
+        [source, worker_id, queue_names, broker_names, min(limit, MAX_CLAIM_SIZE), MAX_CLAIM_BYTES, *waits],
+    )
+    return dict(rows) if rows and schema.may_work() else {}  # `migrate` stops new claims.
 
 
 def _lock(rows: QuerySet[Any], limit: int | None = None) -> list[UUID]:
