@@ -49,7 +49,7 @@ UPDATE deadletters_task_deliveries SET record = NULL WHERE key IN (
 """
 
 
-def check_schema() -> None:
+def check_may_write() -> None:
     """Raise `DashboardMigrating` if this worker must stand by. Otherwise `migrate` waits for this transaction."""
     (row,) = fetch_all(
         f"SELECT {schema.build_work_condition()} AS may_work, {schema.build_newer_condition()} AS is_newer"

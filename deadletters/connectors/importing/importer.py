@@ -65,7 +65,7 @@ def run_import(
     *,
     seconds: float | None = None,
     on_progress: Callable[[int], object] | None = None,
-    check_schema: Callable[[], None] = lambda: None,
+    check_may_write: Callable[[], None] = lambda: None,
 ) -> ImportResult:
     """Import a connector's messages, and record the time or the error in its `ConnectorState`.
 
@@ -73,7 +73,7 @@ def run_import(
         connector: The connector to fetch from.
         seconds: A time limit, which is checked after each batch. By default, the import runs until the source is empty.
         on_progress: Called with the number of messages after each batch.
-        check_schema: Called first in each batch's transaction. It can end the import by raising `DashboardMigrating`.
+        check_may_write: Called first in each batch's transaction. It may raise `DashboardMigrating` to end the import.
 
     Raises:
         ImportRunning: Another import has the connector's lease.
@@ -87,7 +87,7 @@ def run_import(
         with _lease(connector) as state:
             destinations.refresh_source(connector)
             return _import_batches(
-                connector, state, seconds, on_progress, check_schema, was_interrupted=was_interrupted
+                connector, state, seconds, on_progress, check_may_write, was_interrupted=was_interrupted
             )
     except ImportRunning, DashboardMigrating:
         raise
@@ -135,7 +135,7 @@ def _import_batches(
     state: QuerySet[ConnectorState],
     seconds: float | None,
     on_progress: Callable[[int], object] | None,
-    check_schema: Callable[[], None],
+    check_may_write: Callable[[], None],
     *,
     was_interrupted: bool,
 ) -> ImportResult:
@@ -150,7 +150,7 @@ def _import_batches(
                 result.warnings += warnings
                 _save_warnings(state, warnings, keep_since=started_at - WARNING_LIFETIME)
             # Store the batch even if the lease was lost. Returning it to a broker would count as another delivery.
-            result.counts += _store_and_acknowledge(connector, state, batch, check_schema)
+            result.counts += _store_and_acknowledge(connector, state, batch, check_may_write)
             if on_progress:
                 on_progress(len(batch.messages))
             is_incomplete |= batch.is_incomplete  # The source has failures that this import cannot fetch.
@@ -184,11 +184,11 @@ def _list_new_warnings(batch: Batch, known: list[str], *, was_interrupted: bool)
 
 
 def _store_and_acknowledge(
-    connector: Connector, state: QuerySet[ConnectorState], batch: Batch, check_schema: Callable[[], None]
+    connector: Connector, state: QuerySet[ConnectorState], batch: Batch, check_may_write: Callable[[], None]
 ) -> Counter[ImportOutcome]:
     """Commit a batch with its cursor, then acknowledge the batch. Return the number of messages by outcome."""
     with transaction.atomic(durable=True):
-        check_schema()
+        check_may_write()
         counts = store_records(connector, batch)
         if batch.cursor is not None:
             state.update(cursor=batch.cursor)
