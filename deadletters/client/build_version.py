@@ -9,7 +9,7 @@ import hashlib
 import subprocess
 from pathlib import Path
 
-VERSION = "0.9.0"
+VERSION = "0.10.0"
 """The release that this code is, or will become."""
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -20,7 +20,7 @@ GENERATED = {"__pycache__", "dist"}
 def compute_version() -> str:
     """Return `VERSION` in an unchanged checkout of the release's tag, and otherwise a development version.
 
-    An example is "0.9.0.dev1798331876+h3f9a0c1d". The number after "dev" is the time of the commit, which orders the
+    An example is "0.10.0.dev1798331876+h3f9a0c1d". The number after "dev" is the time of the commit, which orders the
     versions. The text after "+h" is a digest of the source files, which tells versions apart even without Git.
     """
     tag = f"v{VERSION}"
