@@ -1,4 +1,4 @@
-"""The databases of versions 0.7.0 to 0.9.0, and the archives and spools of 0.8.0 and 0.9.0, open whole.
+"""The databases of versions 0.7.0 to 0.10.0, and the archives and spools of 0.8.0 to 0.10.0, open whole.
 
 The code of those versions has written the files beside this module. Never edit them. The databases are the output of
 `pg_dump --no-owner`, for a project with the optional apps, and all have these contents:
@@ -16,6 +16,10 @@ Order 99 is erased. An archive has order 98, with a note. A spool has the tasks 
 
 Version 0.9.0 has upgraded the database of 0.8.0, and added order 50, which is open and blocks order 51. Its recipient
 is a masked subject, and its group is merged into that of order 6. The schedule "count carts" has succeeded once.
+
+Version 0.10.0 has upgraded that database, and added the typed orders 60 and 61, whose field `is_gift` is unset. Order
+60 is open and blocks the other. It has a log and variables, as have the letters in the archive and the spool. Order 62
+has only a note. The schedule has run again, and a worker has measured the Celery queue "celery".
 """
 
 import gzip
@@ -43,7 +47,8 @@ DEADLETTERS["CONNECTORS"]["celery"] = {
 """
 HANDLERS = """
 from django.db import connection
-from queues import handles, projects
+from pydantic import BaseModel
+from queues import MessageType, handles, projects
 
 def record(message):
     connection.cursor().execute("INSERT INTO handled (order_id) VALUES (%s)", [message.payload["order"]])
@@ -53,6 +58,15 @@ handles("shop.ReserveStock", after_death="hold")(record)
 handles("shop.ShipOrder")(record)
 handles("carts.ClearOld")(record)
 projects("totals", "shop.OrderPlaced", independent_streams=True)(record)
+
+class Parcel(BaseModel):
+    order: int
+    is_gift: bool = False
+
+@handles(MessageType("shop.PackOrder", Parcel), after_death="hold")
+def pack(message):
+    assert message.payload.model_fields_set == {"order"}
+    connection.cursor().execute("INSERT INTO handled (order_id) VALUES (%s)", [message.payload.order])
 """
 OPEN_LETTERS = """
 from deadletters.models import DeadLetter
@@ -86,7 +100,8 @@ def read_handled(host):
 
 
 @pytest.mark.parametrize(
-    ("version", "letter_count", "later_orders"), [("0.7.0", 12, []), ("0.8.0", 12, []), ("0.9.0", 13, [50, 51])]
+    ("version", "letter_count", "later_orders"),
+    [("0.7.0", 12, []), ("0.8.0", 12, []), ("0.9.0", 13, [50, 51]), ("0.10.0", 14, [50, 51, 60, 61])],
 )
 def test_every_letter_opens_and_every_queued_message_runs_after_the_upgrade(stored_host, letter_count, later_orders):
     before = [set(stored_host.query(query)) for query in CONTENTS]
@@ -100,6 +115,8 @@ from django.core.management import call_command
 from queues import send
 
 assert not send("shop.ChargeCard", {{"order": 0}}, message_id=UUID(int=1)).is_new
+for target in ("inbox", "outbox", "perspectives", "recovery"):  # From 0.10.0 on, a dump is restored with pauses.
+    call_command("dead_letters", "resume", target, "--force")
 for _pass in range(2):  # The outbox sends to the inbox.
     call_command("queues", "drain", "all", "--until-empty")
 """)
@@ -113,7 +130,7 @@ for _pass in range(2):  # The outbox sends to the inbox.
         from django.core.management import call_command
         from deadletters.models import DeadLetter
 
-        blocking_types = ["shop.ReserveStock", "shop.OrderPlaced", "shop.ShipOrder"]
+        blocking_types = ["shop.ReserveStock", "shop.OrderPlaced", "shop.ShipOrder", "shop.PackOrder"]
         for letter in DeadLetter.objects.filter(message_type__in=blocking_types):
             call_command("dead_letters", "recover", str(letter.pk))
         call_command("queues", "drain", "all", "--until-empty")
@@ -122,7 +139,8 @@ for _pass in range(2):  # The outbox sends to the inbox.
     unblocked = read_handled(stored_host)[len(handled) :]
     assert [order for order in unblocked if order < 30] == [6, 13]
     assert [order for order in unblocked if 30 < order < 50] == [31, 33]
-    assert [order for order in unblocked if order >= 50] == later_orders
+    by_stream = sorted(unblocked, key=lambda order: order // 10)
+    assert [order for order in by_stream if order >= 50] == later_orders
     assert stored_host.query("SELECT FROM wh_inbox UNION SELECT FROM wh_outbox") == []
 
 
@@ -152,8 +170,26 @@ def test_schedule_masked_subject_and_merge_are_kept(stored_host):
     ) == [(1,)]
 
 
-@pytest.mark.parametrize(("version", "archived_type"), [("0.8.0", "shop.ChargeCard"), ("0.9.0", "shop.ShipOrder")])
-def test_archive_and_unsent_spool_become_letters(stored_host, tmp_path, version, archived_type):
+@pytest.mark.parametrize("version", ["0.10.0"])
+def test_run_queue_length_and_subject_of_a_note_are_kept(stored_host):
+    stored_host.manage("migrate")
+
+    assert stored_host.query("SELECT name FROM deadletters_schedules WHERE succeeded_at > sent_at") == [
+        ("count carts",)
+    ]
+    assert stored_host.query("SELECT name, length FROM deadletters_celery_queues") == [("celery", 0)]
+    assert stored_host.query(
+        "SELECT stored_subject_type, stored_subject_id FROM deadletters_notes WHERE text = 'Not placed yet'"
+    ) == [("order", "62")]
+
+
+@pytest.mark.parametrize(
+    ("version", "archived_type", "letters_with_diagnostics"),
+    [("0.8.0", "shop.ChargeCard", 0), ("0.9.0", "shop.ShipOrder", 0), ("0.10.0", "shop.PackOrder", 4)],
+)
+def test_archive_and_unsent_spool_become_letters(
+    stored_host, tmp_path, version, archived_type, letters_with_diagnostics
+):
     (tmp_path / "unsent").mkdir()
     spool = DATA / f"{version}-spool.tar.gz"
     subprocess.run(["tar", "--no-same-owner", "-xf", spool], cwd=tmp_path / "unsent", check=True)
@@ -180,3 +216,4 @@ call_command("dead_letters", "unarchive", {str(DATA / f"{version}-archive.jsonl.
         ("shop.tasks.ship", RecoveryStatus.PENDING),
     ]
     assert sum("A test order" in page for page in pages) == 1
+    assert sum("Only 3 boxes are left" in page and "B-17" in page for page in pages) == letters_with_diagnostics
