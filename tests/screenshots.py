@@ -118,6 +118,13 @@ def show_dead_letter(page: Page) -> Locator:
     return page.locator("#selected [data-row]").nth(1)
 
 
+def show_finished_run(page: Page) -> Locator:
+    show_review(page).get_by_role("button", name="Recover").click()
+    expect(page.locator("#progress.recovered")).to_contain_text("Took")
+    page.reload()
+    return page.locator("#items [data-row]").nth(7)
+
+
 PICTURES = {
     "overview.png": show_overview,
     "group.png": show_group,
@@ -129,6 +136,7 @@ PICTURES = {
     "schedules.png": show_schedules,
     "messages.png": show_messages,
     "dead-letter.png": show_dead_letter,
+    "recovered.png": show_finished_run,
 }
 """Each function opens a page, and returns the element below which its picture ends. They run in this order."""
 
