@@ -5,6 +5,7 @@ from datetime import timedelta
 import pytest
 from django.core.exceptions import ValidationError
 
+from deadletters import tasks
 from deadletters.letters.services import recover
 from deadletters.models import (
     DeadLetter,
@@ -22,6 +23,7 @@ from queues import Delay, handles
 from queues.models import InboxMessage
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_user
+from tests.support.newer_schema import migrate_to_next_release, reverse_next_release
 from tests.support.rows import move_with_sql, send_numbers
 from tests.support.runs import (
     ALL_LETTERS,
@@ -51,6 +53,21 @@ def test_every_letter_gets_an_outcome(shop, operator):
     assert item_counts(run_id) == {"recovered": 18, "failed_again": 2}
     assert own(DeadLetter).filter(recovery_status=RecoveryStatus.RECOVERED).count() == 18
     assert run.snapshot_size == 20
+
+
+def test_dispatcher_task_sends_nothing_on_a_newer_schema(shop, operator):
+    dead_letter_messages(3)
+    run_id = start_run(operator)
+
+    migrate_to_next_release()
+    try:
+        tasks.dispatch_runs()
+    finally:
+        reverse_next_release()
+    assert item_counts(run_id) == {"waiting": 3}
+
+    tasks.dispatch_runs()
+    assert item_counts(run_id) == {"sent": 3}
 
 
 def test_different_error_is_failed_differently(shop, operator):
