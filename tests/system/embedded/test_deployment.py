@@ -128,7 +128,8 @@ def test_separate_processes_recover_a_letter_behind_pgbouncer(deployment, start,
     assert not [event for event in events["beat"] if "queues.tick" in event]
 
 
-def test_migrate_gives_up_waiting_for_a_lock(deployment, start):
+def test_migrate_gives_up_waiting_for_a_lock(deployment, start, shared_tmp):
+    (shared_tmp / "billing" / "handlers.py").write_text("from queues.setup import locks\nlocks.PATIENCE_SECONDS = 1\n")
     finish(start("manage", "migrate", "contenttypes", "0001"))
 
     with deployment.transaction():
