@@ -180,6 +180,14 @@ def _extend_plan(
         migration.operations = [GuardedOperations(migration)]
 
 
+def depend_on_queues(name: str) -> list[tuple[str, str]]:
+    """Return the dependencies that place an optional app's migration after the migration `name` of `queues`.
+
+    A project can disable the migrations of the core apps alone. Django would then refuse a dependency on one of them.
+    """
+    return [] if _is_disabled("queues") else [("queues", name)]
+
+
 def _is_disabled(app_label: str) -> bool:
     """Return True if MIGRATION_MODULES disables the app's migrations, as `pytest --no-migrations` does."""
     # pytest-django replaces this dictionary with an object that has no get().

@@ -1,10 +1,12 @@
 from django.db import migrations, models
 
+from queues.setup.migrating import depend_on_queues
+
 
 class Migration(migrations.Migration):
     dependencies = [
         ("deadletters_alerts", "0003_schedule_missed"),
-        ("queues", "0005_identity"),
+        *depend_on_queues("0005_identity"),
     ]
 
     operations = [
