@@ -25,6 +25,7 @@ has only a note. The schedule has run again, and a worker has measured the Celer
 import gzip
 import subprocess
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -32,7 +33,8 @@ import pytest
 from deadletters.models import RecoveryStatus
 from tests.support.host_project import HostProject, create_host_project, load_dump
 
-pytestmark = [pytest.mark.slow, pytest.mark.essential]
+pytestmark = pytest.mark.slow
+essential = partial(pytest.param, marks=pytest.mark.essential)
 
 DATA = Path(__file__).parent
 SETTINGS = """
@@ -101,7 +103,12 @@ def read_handled(host):
 
 @pytest.mark.parametrize(
     ("version", "letter_count", "later_orders"),
-    [("0.7.0", 12, []), ("0.8.0", 12, []), ("0.9.0", 13, [50, 51]), ("0.10.0", 14, [50, 51, 60, 61])],
+    [
+        essential("0.7.0", 12, []),
+        ("0.8.0", 12, []),
+        essential("0.9.0", 13, [50, 51]),
+        essential("0.10.0", 14, [50, 51, 60, 61]),
+    ],
 )
 def test_every_letter_opens_and_every_queued_message_runs_after_the_upgrade(stored_host, letter_count, later_orders):
     before = [set(stored_host.query(query)) for query in CONTENTS]
@@ -185,7 +192,11 @@ def test_run_queue_length_and_subject_of_a_note_are_kept(stored_host):
 
 @pytest.mark.parametrize(
     ("version", "archived_type", "letters_with_diagnostics"),
-    [("0.8.0", "shop.ChargeCard", 0), ("0.9.0", "shop.ShipOrder", 0), ("0.10.0", "shop.PackOrder", 4)],
+    [
+        essential("0.8.0", "shop.ChargeCard", 0),
+        ("0.9.0", "shop.ShipOrder", 0),
+        essential("0.10.0", "shop.PackOrder", 4),
+    ],
 )
 def test_archive_and_unsent_spool_become_letters(
     stored_host, tmp_path, version, archived_type, letters_with_diagnostics
