@@ -210,7 +210,8 @@ def test_architecture_shows_exactly_the_tables() -> None:
     diagram = read_diagram("Tables").replace(" d_", " deadletters_").replace(" q_", " queues_")
     models = [model for label in list_app_labels() for model in apps.get_app_config(label).get_models()]
 
-    assert set(re.findall(r"\w+_\w+", diagram)) == {model._meta.db_table for model in models}
+    tables = {model._meta.db_table for model in models} | {"queues_identity"}  # It has no model.
+    assert set(re.findall(r"\w+_\w+", diagram)) == tables
 
 
 def test_documented_make_targets_exist() -> None:
