@@ -110,8 +110,12 @@ def read_handled(host):
         essential("0.10.0", 14, [50, 51, 60, 61]),
     ],
 )
-def test_every_letter_opens_and_every_queued_message_runs_after_the_upgrade(stored_host, letter_count, later_orders):
+def test_every_letter_opens_and_every_queued_message_runs_after_the_upgrade(
+    stored_host, version, letter_count, later_orders
+):
     before = [set(stored_host.query(query)) for query in CONTENTS]
+    # Earlier dumps do not show that they have been restored, and an upgrade alone must pause nothing.
+    paused = ["inbox", "outbox", "perspectives", "recovery"] if version == "0.10.0" else []
 
     stored_host.manage("migrate")
 
@@ -122,7 +126,7 @@ from django.core.management import call_command
 from queues import send
 
 assert not send("shop.ChargeCard", {{"order": 0}}, message_id=UUID(int=1)).is_new
-for target in ("inbox", "outbox", "perspectives", "recovery"):  # From 0.10.0 on, a dump is restored with pauses.
+for target in {paused!r}:
     call_command("dead_letters", "resume", target, "--force")
 for _pass in range(2):  # The outbox sends to the inbox.
     call_command("queues", "drain", "all", "--until-empty")
